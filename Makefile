@@ -74,7 +74,7 @@ bench: env  ## measure this machine: throughput, latency, reads, failover, recov
 	$(BIN)/python -m bench all
 
 map: env  ## the tables of docs/ARCHITECTURE.md and docs/METRICS.md that are made from the modules
-	$(BIN)/python -m tests.house_map --write
+	$(BIN)/python -m tests.doc_tables --write
 
 drill: env  ## a shop under load is saved, destroyed, restored to a moment, and compared to the cent: a minute
 	$(BIN)/python -m tests.backup.drill

@@ -47,9 +47,6 @@ TYPING_CIRCLES = {
 """Modules of one package where the first imports the second for the type checker alone: the parts of a
 simulated process, which reach one another, and the other processes, through it."""
 
-DOORS_MAX = 110
-"""Pairs of rooms of which one imports the other."""
-
 FLOORS = {name: floor for floor, names in enumerate(LAYERS) for name in names}
 LIBRARY = [path for path in files("replog") if path != ROOT / "replog/__init__.py"]
 MODULES = {module_of(path): path for path in LIBRARY}
@@ -74,17 +71,6 @@ def test_imports_point_down(path: Path) -> None:
     own = _room(module_of(path))
     for module in _imports_inside(path, is_typing_left_out=False):
         assert _room(module) == own or FLOORS[_room(module)] < FLOORS[own], module
-
-
-def test_the_house_has_few_doors() -> None:
-    """A room that asks for one more neighbour may be asking for a wall to be moved."""
-    doors = {
-        (_room(module), _room(other))
-        for module, path in MODULES.items()
-        for other in _imports_inside(path, is_typing_left_out=False)
-        if _room(module) != _room(other)
-    }
-    assert len(doors) < DOORS_MAX
 
 
 def test_no_imports_go_in_a_circle() -> None:

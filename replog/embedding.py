@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import attrs
-import structlog
 import trio
 
 from .admin.listener import AdminListener
@@ -43,6 +42,7 @@ from .node.trust import Trust
 from .node.witnesses import REASON, is_misplaced
 from .paxos.ballot import node_name
 from .process.forking import close_descriptor, own
+from .process.logger import Logger
 from .process.resources import lacking, small_limits
 from .state.environment import remove_folder
 from .state.store import LmdbStateStore
@@ -53,7 +53,7 @@ from .wire.principal import impostor
 from .wire.status import NodeStatus
 from .wire.tls import Credentials
 
-log = structlog.get_logger(__name__)
+log = Logger(__name__)
 
 ADMIN_TIMEOUT_S: Final = 1.0
 """A node that takes longer to say how it is, is shown as one that does not answer."""
@@ -381,7 +381,8 @@ async def open_replica(
     """A replica that lives as long as the block, in the caller's trio program; a failure of it cancels the block.
 
     A child that the program forks off has no part in it: what it asks of the replica fails, and it holds neither the
-    directory nor the port.
+    directory nor the port. The child must exec or call ``os._exit`` without returning to the event loop.
+    docs/EMBEDDING.md lists what else the program must observe.
 
     Parameters
     ----------

@@ -56,7 +56,8 @@ async def main():
             sys.exit()
         os.wait()
         print(await cluster.leader(), cluster.log_path("n1").exists())
-    print(cluster.folder.exists())
+    print(cluster.folder.exists(), flush=True)
+    os._exit(0)  # the child has unwound the shared event loop, so trio.run might never return
 
 trio.run(main)
 """

@@ -15,6 +15,7 @@ from typing import Any
 import lmdb
 import pytest
 
+from replog import ReplicaConfig, open_replica
 from replog.directory.known_peers import KnownPeers
 from replog.directory.layout import format_directory, open_directory
 from replog.disk import environment
@@ -23,8 +24,11 @@ from replog.disk.failure import Failure
 from replog.errors import AddressSpaceFull, Lacking, ReplogError
 from replog.log.contract import Identity
 from replog.log.environment import create_log
+from replog.node import report
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
+from replog.ports import free_ports
+from replog.process import resources
 from replog.process.resources import (
     ADDRESS_SPACE_MIN,
     COMMAND_MEMORY_BYTES,
@@ -35,6 +39,8 @@ from replog.process.resources import (
 )
 from replog.state.beside import records_beside
 from replog.state.store import LmdbStateStore
+
+from .node.machines import Ledger
 
 MEMBERSHIP = Membership(1, (NodeId(1),))
 LACKS = [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EINTR, errno.EAGAIN]
@@ -294,6 +300,46 @@ def test_a_process_that_can_not_run_every_command_says_so() -> None:
         assert "that a command may take" in "".join(small_limits())
 
 
+def test_a_small_cgroup_limit_is_reported_but_explains_no_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a command that asks for an absurd amount would stop every node in a small container."""
+    monkeypatch.setattr(resources, "_last_memory_probe", None)
+    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**29)
+    assert "cgroup memory limit (536,870,912 bytes)" in "".join(small_limits())
+    assert resources.has_memory(COMMAND_MEMORY_BYTES)
+    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**32)
+    assert "cgroup" not in "".join(small_limits())
+
+
+def test_the_memory_probe_touches_no_memory_and_respects_the_data_limit() -> None:
+    """The debug allocator of ``-X dev`` fills whatever it allocates, which shows as page faults."""
+    program = """
+import resource
+from replog.process.resources import has_memory
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+print(has_memory(2**30), resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 100)
+resource.setrlimit(resource.RLIMIT_DATA, (2**29, 2**29))
+print(has_memory(2**30))
+"""
+    done = subprocess.run([sys.executable, "-X", "dev", "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["True", "True", "False"]
+
+
+async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node probes again once the result is older than the interval."""
+    probes: list[int] = []
+    monkeypatch.setattr(resources, "has_memory", lambda size: probes.append(size) or True)
+    monkeypatch.setattr(report, "MEMORY_PROBE_INTERVAL_S", float("inf"))
+    format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{free_ports(1)[0]}"})
+    async with open_replica(config, Ledger()) as replica:
+        for _ in range(3):
+            replica.status()
+        assert len(probes) == 1
+        monkeypatch.setattr(report, "MEMORY_PROBE_INTERVAL_S", 0.0)
+        replica.status()
+        assert len(probes) == 2
+
+
 def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever reads shortly gives the place back; if nobody does, that is a lack, and no failed disk."""
     monkeypatch.setattr(environment, "READERS_MAX", 4)
@@ -350,11 +396,14 @@ def test_a_thousand_look_at_a_time(tmp_path: Path) -> None:
     env.close()
 
 
-def test_the_soft_limit_is_raised_and_never_lowered() -> None:
-    """As far as the hard one goes."""
+def test_the_soft_limit_is_raised_and_never_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only a dedicated process raises it, and at most to the hard limit."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (200, before[1]))
+        monkeypatch.setattr(resources, "is_process_dedicated", lambda: False)
+        assert take_descriptors(300) == 200
+        monkeypatch.setattr(resources, "is_process_dedicated", lambda: True)
         assert take_descriptors(300) == 300
         assert take_descriptors(250) == 300
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (300, before[1])

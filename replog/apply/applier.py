@@ -21,12 +21,11 @@ from contextlib import nullcontext
 from contextvars import Context
 from typing import Any
 
-import structlog
-
 from ..errors import StorageError
 from ..paxos.ballot import BEFORE_LOG, Slot
 from ..paxos.membership import Membership
 from ..paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
+from ..process.logger import Logger
 from ..state.contract import BARE_KEY, GENESIS_KEY, StateStore
 from ..state_machine import StateMachine
 from . import fixed_stack
@@ -57,7 +56,7 @@ from .submissions import Commands, MalformedSubmission, SessionSettings, decode_
 
 BYTES_A_KEY = 1024
 
-log = structlog.get_logger(__name__)
+log = Logger(__name__)
 
 _AS_IS = nullcontext()
 

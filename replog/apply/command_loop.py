@@ -26,7 +26,7 @@ from ..process.resources import COMMAND_MEMORY_BYTES, has_memory
 from ..state.contract import StateStore
 from ..state_machine import Command, StateMachine
 from .digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
-from .fixed_stack import get_limit, set_limit
+from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
 from .limits import (
     FAILURE_BYTES_MAX,
     REPLIES_PIECE_BYTES,
@@ -184,7 +184,7 @@ class CommandLoop:
                 _forget_frames(error, None)  # and no memory: an error in here would then never end
                 failure = error_text(error, FAILURE_BYTES_MAX), type(error)  # its __class__ may raise
                 break
-            has_left_something = context or get_limit() != limit
+            has_left_something = context or get_limit() != limit or get_digits() != DIGITS
             if has_left_something:
                 set_limit(above)
             if staged:

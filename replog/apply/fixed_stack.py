@@ -11,12 +11,11 @@ moved: there the call is made by a thread that does nothing else, always from th
 same size. So it is where a replica lives in somebody's program (``share_process``): what the handler of a signal raises
 comes up in the main thread, and must not look like the command's own error.
 
-A state machine that asks ``sys`` for another limit counts from there, too: 3,000 are as many on every replica. And how
-many digits an integer's text may have is a limit of the process like that one, so there it is always Python's own.
+The limit on the digits of an integer's text is fixed in the same way: a call always has Python's default.
 
-Both are limits of the whole process, and other threads of the program see them meanwhile. What those set themselves is
-theirs, and holds from the end of the call: it must not reach into a command, which would answer otherwise than on the
-other replicas. And where replicas live in several threads, one makes a call at a time.
+Both limits belong to the whole process, so other threads see them during a call. The previous values are restored when
+the call returns, which discards whatever the call or another thread set in the meantime. Calls from several threads run
+one at a time. docs/EMBEDDING.md lists the resulting rules for a host program.
 
 The call also gets a context of its own (``contextvars``), so that a decimal precision that the embedding program has
 set can't reach it. Whoever makes several calls gives each a new one, so that none sees what the one before has set.
@@ -37,6 +36,7 @@ from threading import get_ident
 from typing import Any, TypeVar, cast
 
 from ..process.forking import end_child
+from ..process.host import is_process_dedicated
 
 FRAMES = 1000
 """How many frames a call may go down before Python raises RecursionError."""
@@ -52,75 +52,15 @@ _depths: dict[str, int] = {}
 """By what CPython says of them: reading a number out of a sentence takes longer than the rest, and there are few."""
 
 
-class _Limits:
-    """The limits of the process, and what stands in ``sys`` in the place of the interpreter's own functions.
+get_limit, set_limit = sys.getrecursionlimit, sys.setrecursionlimit
+get_digits, set_digits = sys.get_int_max_str_digits, sys.set_int_max_str_digits
 
-    There is one of it however often this module is imported, by a notebook or a test that empties ``sys.modules``: its
-    calls take turns with those of the others, and what it found in ``sys`` was the interpreter's.
-    """
-
-    def __init__(self) -> None:
-        self.get, self.set = sys.getrecursionlimit, sys.setrecursionlimit
-        self.get_digits, self.set_digits = sys.get_int_max_str_digits, sys.set_int_max_str_digits
-        self.turn = threading.Lock()
-        """Held while a call is under way."""
-        self.base = 0
-        """Frames that were in use when that call began."""
-        self.caller = 0
-        """The thread that makes it; 0: there is none."""
-        self.limit = self.digits = 0
-        """What the program has, and gets back after the call."""
-        # Once and for all: a module that takes the names out of ``sys`` when it is imported has these, too.
-        sys.getrecursionlimit, sys.setrecursionlimit = self._getrecursionlimit, self._setrecursionlimit
-        sys.get_int_max_str_digits, sys.set_int_max_str_digits = (
-            self._get_int_max_str_digits,
-            self._set_int_max_str_digits,
-        )
-
-    def give_back(self) -> None:
-        """The program has its own limits again."""
-        self.set(self.limit)
-        self.set_digits(self.digits)
-        self.base = self.caller = 0
-
-    def _getrecursionlimit(self) -> int:
-        """Inside a call from where it began, and outside what the program has."""
-        if not self.caller:
-            return self.get()
-        return self.get() - self.base if get_ident() == self.caller else self.limit
-
-    def _setrecursionlimit(self, limit: int, /) -> None:
-        """A thread that a command has started may ask for so little that whoever goes on afterwards has too little:
-        that is left."""
-        if not self.caller or not isinstance(limit, int) or not 0 < limit <= _LIMIT_MAX:
-            self.set(limit)
-        elif get_ident() == self.caller:
-            self.set(min(limit + self.base, _LIMIT_MAX))
-        elif limit >= FRAMES:
-            self.limit = limit
-
-    def _get_int_max_str_digits(self) -> int:
-        return self.digits if self.caller and get_ident() != self.caller else self.get_digits()
-
-    def _set_int_max_str_digits(self, maxdigits: int) -> None:
-        """Whoever looks whether the recursion limit was left as it was finds this, too."""
-        is_possible = isinstance(maxdigits, int) and (maxdigits == 0 or maxdigits >= _DIGITS_MIN)
-        if not self.caller or not is_possible:
-            self.set_digits(maxdigits)
-        elif get_ident() == self.caller:
-            self.set_digits(maxdigits)
-            self.set(min(self.get() + 1, _LIMIT_MAX))
-        else:
-            self.digits = maxdigits
-
-
-_LIMIT_MAX = 2**31 - 1
-"""That CPython takes."""
-_DIGITS_MIN = sys.int_info.str_digits_check_threshold
-_limits: _Limits = vars(sys).get("_replog_limits") or _Limits()
-vars(sys)["_replog_limits"] = _limits  # where an import that begins anew finds it
-get_limit, set_limit = _limits.get, _limits.set
-"""The interpreter's own."""
+_calling = threading.Lock()
+"""Held while a call runs."""
+_caller = 0
+"""The id of the thread that runs the call, or 0."""
+_host_limits = (0, 0)
+"""The recursion limit and the digit limit to restore after the call."""
 
 
 def depth() -> int:
@@ -142,17 +82,19 @@ def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Con
     ----------
     context: an empty one, for a caller who wants to see what is left in it; None: one that nobody sees.
     """
-    limits = _limits
-    assert get_ident() != limits.caller, "a call inside a call would count from there"
-    with limits.turn:
-        limits.limit, limits.digits, limits.caller = get_limit(), limits.get_digits(), get_ident()
-        limits.base = depth()
-        set_limit(limits.base + FRAMES)
-        limits.set_digits(DIGITS)
+    global _caller, _host_limits
+    assert get_ident() != _caller, "a call inside a call would count from there"
+    with _calling:
+        limit, digits = _host_limits = get_limit(), get_digits()
+        _caller = get_ident()
         try:
+            set_limit(depth() + FRAMES)
+            set_digits(DIGITS)
             return (Context() if context is None else context).run(call, *arguments)
         finally:
-            limits.give_back()
+            set_limit(limit)
+            set_digits(digits)
+            _caller = 0
 
 
 class _Thread:
@@ -212,12 +154,15 @@ _asking = threading.Lock()
 
 def _forget_thread() -> None:
     """A forked child has none of its parent's threads, and nobody who would end what they were at."""
-    global _asking, _thread
+    global _asking, _caller, _calling, _thread
     _thread, _asking = None, threading.Lock()
-    if _limits.caller != get_ident():
-        _limits.turn = threading.Lock()
-        if _limits.caller:
-            _limits.give_back()
+    if _caller != get_ident():
+        _calling = threading.Lock()
+        if _caller:
+            _caller = 0
+            limit, digits = _host_limits
+            set_limit(limit)
+            set_digits(digits)
 
 
 os.register_at_fork(after_in_child=_forget_thread)
@@ -245,19 +190,10 @@ in_place: Callable[[Callable[[], Any]], Any] = _here if sys.version_info < (3, 1
 """Do this where calls are made: whoever makes many asks once, since the thread costs more than a call."""
 
 
-_is_alone = False
-
-
-def have_process_alone() -> None:
-    """This process runs one replica and nothing else: nobody's signals come up in a call, and no thread needs more."""
-    global _is_alone
-    _is_alone = True
-
-
 def share_process() -> None:
     """A replica begins, maybe in somebody's program: then calls are made by the thread that does nothing else."""
     global in_place
-    if not _is_alone:
+    if not is_process_dedicated():
         in_place = in_thread
 
 

@@ -71,11 +71,11 @@ def serve(
     record_bytes_max
         Room for the record: half for the beginning of the life, half for its newest turns.
     """
-    from replog.apply.fixed_stack import have_process_alone
     from replog.config import load_config
+    from replog.process.host import dedicate_process
 
     write_no_core_dumps()
-    have_process_alone()
+    dedicate_process()
     log_through_sink()
     flags = {"data_dir": data_dir, "bind": bind, "state_machine": state_machine, "insecure": insecure or None}
     settings = load_config(config, flags)

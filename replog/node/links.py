@@ -15,7 +15,6 @@ from functools import partial
 from typing import Protocol
 
 import attrs
-import structlog
 import trio
 from attrs.validators import ge, gt
 
@@ -25,6 +24,7 @@ from ..paxos.memory import Memory
 from ..paxos.messages import Message
 from ..paxos.option_kinds import kinds_checked
 from ..paxos.peers import GUESTS_MAX
+from ..process.logger import Logger
 from ..wire.budget import Budget
 from ..wire.client_messages import ClientMessage
 from ..wire.codec import (
@@ -49,7 +49,7 @@ from .places import Places, take_places
 from .reach import Way
 from .trust import Trust
 
-log = structlog.get_logger(__name__)
+log = Logger(__name__)
 
 _HELLO = frozenset({Kind.HELLO})
 _WELCOME_AND_ON = frozenset({Kind.WELCOME, Kind.PEER})

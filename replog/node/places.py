@@ -72,7 +72,7 @@ def count_places(clients_wanted: int, member_count: int, descriptors: int) -> Pl
 
 
 def take_places(clients_wanted: int, member_count: int) -> PlaceCount:
-    """The same of this process, whose limit is raised for it as far as that goes."""
+    """Count the places for this process. Only a dedicated process raises its limit of open files for them."""
     wanted = clients_wanted + _GUESTS_MAX + _reserve(member_count)
     return count_places(clients_wanted, member_count, take_descriptors(wanted))
 

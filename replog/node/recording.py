@@ -19,13 +19,13 @@ from typing import Any, TypeVar
 
 import attrs
 import msgspec
-import structlog
 
 from ..apply.command_loop import Outcome
 from ..disk.durable_files import open_anew, replaceable
 from ..errors import ConfigError, error_text
 from ..paxos.ballot import NodeId, node_name
 from ..paxos.recovered import Recovered
+from ..process.logger import Logger
 from .driver import Driver
 from .event_log import SteadyLog
 from .events import ClientClosed, ClientMessages, ClientOpened, Event, PeerMessages, SlotsRead, StateJobDone
@@ -48,7 +48,7 @@ from .record_format import (
 from .record_lines import stands_line
 from .report import RELEASE
 
-log = structlog.get_logger(__name__)
+log = Logger(__name__)
 
 _T = TypeVar("_T")
 

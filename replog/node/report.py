@@ -12,7 +12,7 @@ from ..apply.records import Restored
 from ..paxos.ballot import NodeId, node_name
 from ..paxos.proposer import Role
 from ..paxos.replica import Replica
-from ..process.resources import losses, small_limits
+from ..process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from ..wire.status import NodeStatus, RestoredFrom, format_span
 from .admission import PeerMemory
 from .applying import COUNTED
@@ -196,7 +196,8 @@ def _links(node: Observed) -> dict[str, str]:
 def _lacks(node: Observed) -> list[str]:
     """What is too small, in words."""
     stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
-    lacks = [*node.transport.places.count.lacks(), *small_limits(stored_bytes), node.log_store.lack]
+    limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
+    lacks = [*node.transport.places.count.lacks(), *limits, node.log_store.lack]
     return list(filter(None, lacks))
 
 

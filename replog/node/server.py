@@ -17,7 +17,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-import structlog
 import trio
 
 from ..apply.applier import Applier
@@ -27,6 +26,7 @@ from ..log.contract import LogStore
 from ..paxos.ballot import node_name
 from ..paxos.replica import Replica
 from ..process.forking import end_child, own
+from ..process.logger import Logger
 from ..state.contract import StateStore
 from ..state_machine import StateMachine
 from ..wire.asking import Answer, ask
@@ -64,7 +64,7 @@ from .slot_times import LONG_TURN_S
 from .state_port import StatePort
 from .trust import Trust
 
-log = structlog.get_logger(__name__)
+log = Logger(__name__)
 
 _T = TypeVar("_T")
 _BUSY_WORD_INTERVAL_S = 0.1

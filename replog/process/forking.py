@@ -4,6 +4,9 @@ A child has every open file of its parent. While it lives a lock stays taken and
 is gone or not; and where it closes what it shares with its parent in an orderly way, it says so in the parent's name.
 So the child lets go at once, silently, of all that is owned here.
 
+The child still shares trio's epoll instance with its parent, and trio has no public way to separate them. The child
+must therefore exec or call ``os._exit`` without returning to the event loop (docs/EMBEDDING.md).
+
 Never: take a lock, or wait: the thread that would let go is not there.
 """
 
@@ -13,8 +16,6 @@ import os
 from contextlib import suppress
 from typing import Final, NoReturn, Protocol
 from weakref import WeakSet
-
-from .forked_loop import separate_loop
 
 CHILD_EXIT: Final = 1
 
@@ -51,7 +52,6 @@ def end_child() -> NoReturn:
 def _give_up_all() -> None:
     for thing in tuple(_owned):
         thing.on_forked()
-    separate_loop()
 
 
 os.register_at_fork(after_in_child=_give_up_all)

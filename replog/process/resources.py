@@ -10,13 +10,17 @@ Never: decide what a node does about it.
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import resource
+import time
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
 from ..errors import Lacking
+from .cgroup import memory_limit_bytes
+from .host import is_process_dedicated
 
 FILES_RESERVE: Final = 64
 """Descriptors for stores, jobs on them, name lookups, log and record, beside those that are open when a node starts."""
@@ -25,6 +29,8 @@ ADDRESS_SPACE_MIN: Final = 4 * 2**30
 COMMAND_MEMORY_BYTES: Final = 2**30
 """So much a command may take on every node: one that fails for want of memory where there is as much fails everywhere.
 """
+MEMORY_PROBE_INTERVAL_S: Final = 60.0
+"""A running node probes its memory limits at most this often, however many status requests it gets."""
 
 losses: Final[Counter[str]] = Counter()
 """What this process could not keep or tell, by name; a node's report has it among its counters."""
@@ -92,10 +98,13 @@ def lacking(what: object, error: BaseException) -> Lacking | None:
 
 
 def take_descriptors(wanted: int) -> int:
-    """Raise the soft limit of open files to ``wanted``, as far as that is allowed; returns what it is."""
+    """Return the soft limit of open files, after raising it towards ``wanted`` in a dedicated process.
+
+    The limit of a host program stays as it is: its children inherit it, and ``select`` fails above 1,024.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     goal = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    if soft != resource.RLIM_INFINITY and soft < goal:
+    if is_process_dedicated() and soft != resource.RLIM_INFINITY and soft < goal:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (goal, hard))
             soft = goal
@@ -119,16 +128,57 @@ def descriptors_open() -> int:
 
 
 def has_memory(size: int) -> bool:
-    """Whether this process can have so many bytes more; they are asked for and not touched."""
+    """Return whether the kernel would grant this process ``size`` more bytes.
+
+    The probe is a private anonymous mapping that is never touched. It counts against ``RLIMIT_AS``, ``RLIMIT_DATA`` and
+    the overcommit limit like any allocation, but it bypasses the allocator, which may fill the memory it returns.
+
+    A cgroup limit does not count here. The kernel enforces it by killing the process, so it never explains a
+    ``MemoryError``.
+    """
     try:
-        bytes(size)
-    except MemoryError:
+        mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE).close()
+    except (OSError, MemoryError):
         return False
     return True
 
 
-def small_limits(stored_bytes: int = 0) -> Iterator[str]:
-    """Limits of memory and files that a node is likely to run into, whose stores have this size."""
+def _probe_memory() -> Iterator[str]:
+    """Describe each limit that leaves a command less than ``COMMAND_MEMORY_BYTES``."""
+    if not has_memory(COMMAND_MEMORY_BYTES):
+        yield (
+            f"it can't have the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may take, and ends over one "
+            "that finds too little: lift its limits (LimitAS, LimitDATA, ulimit -v), or give the machine memory or swap"
+        )
+    limit_bytes = memory_limit_bytes()
+    if limit_bytes is not None and limit_bytes <= COMMAND_MEMORY_BYTES:
+        yield (
+            f"its cgroup memory limit ({limit_bytes:,} bytes) leaves less than the {COMMAND_MEMORY_BYTES:,} bytes that "
+            "a command may take, and the kernel kills a node that exceeds it: raise the limit (MemoryMax, docker run "
+            "--memory, resources.limits.memory)"
+        )
+
+
+_last_memory_probe: tuple[float, tuple[str, ...]] | None = None
+"""The monotonic time and the result of the last probe."""
+
+
+def _memory_shortages(age_s_max: float) -> tuple[str, ...]:
+    """Return the result of the last probe if it is younger than ``age_s_max``. Otherwise probe again."""
+    global _last_memory_probe
+    now_s = time.monotonic()
+    if _last_memory_probe is None or now_s - _last_memory_probe[0] >= age_s_max:
+        _last_memory_probe = now_s, tuple(_probe_memory())
+    return _last_memory_probe[1]
+
+
+def small_limits(stored_bytes: int = 0, *, probe_age_s_max: float = 0.0) -> Iterator[str]:
+    """Describe the limits of memory and file size that a node is likely to run into.
+
+    Args:
+        stored_bytes: The size of the node's log and state.
+        probe_age_s_max: Reuse a memory probe that is younger than this.
+    """
     address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
     wanted = ADDRESS_SPACE_MIN + 2 * stored_bytes  # a state that is received is mapped beside the one that is there
     if address_space != resource.RLIM_INFINITY and address_space < wanted:
@@ -136,11 +186,7 @@ def small_limits(stored_bytes: int = 0) -> Iterator[str]:
             f"its limit of address space ({address_space:,} bytes) is below {wanted:,}: its stores are "
             "mapped into it and grow; lift it (LimitAS, ulimit -v)"
         )
-    if not has_memory(COMMAND_MEMORY_BYTES):
-        yield (
-            f"it can't have the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may take, and ends over one "
-            "that finds too little: lift its limits (LimitAS, LimitDATA, ulimit -v), or give the machine memory or swap"
-        )
+    yield from _memory_shortages(probe_age_s_max)
     file_size, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
     if file_size != resource.RLIM_INFINITY:
         yield (

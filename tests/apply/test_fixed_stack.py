@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import bisect
 import decimal
-import importlib.util
 import json
 import os
 import signal
@@ -95,13 +94,11 @@ def deepest_under_another_limit() -> int:
     return deepest_python()
 
 
-def test_a_limit_that_a_call_sets_counts_from_where_it_began(call: Callable[..., int]) -> None:
-    """Else it would leave more of the stack to whoever is called from less deep."""
+def test_a_call_that_adds_to_the_limit_gets_the_same_budget_at_every_depth(call: Callable[..., int]) -> None:
+    """This is the documented way for a command to get more frames."""
     found = {from_deeper(levels, lambda: call(deepest_under_another_limit)) for levels in (0, 7, 100, 700)}
     (deep,) = found
     assert deep + 1 == call(deepest_python) + 200
-    call(lambda: sys.setrecursionlimit(2**31 - 1))  # the highest that there is, also from here
-    assert sys.getrecursionlimit() == fixed_stack.get_limit()
 
 
 def test_the_programs_longest_number_is_not_seen(call: Callable[..., int]) -> None:
@@ -116,51 +113,19 @@ def test_the_programs_longest_number_is_not_seen(call: Callable[..., int]) -> No
         sys.set_int_max_str_digits(before)
 
 
-def test_what_other_threads_set_waits_until_the_call_is_over(call: Callable[..., int]) -> None:
-    """It would reach into a command, which would answer otherwise than on the other replicas."""
-    sys.setrecursionlimit(1_234)
-    found: list[tuple[int, int]] = []
-
-    def another_thread() -> None:
-        found.append((sys.getrecursionlimit(), sys.get_int_max_str_digits()))
-        sys.setrecursionlimit(5_678)
-        sys.set_int_max_str_digits(0)
-        found.append((sys.getrecursionlimit(), sys.get_int_max_str_digits()))
-        for wrong in (0, "many"):
-            with pytest.raises((ValueError, TypeError)):
-                sys.setrecursionlimit(wrong)  # type: ignore[arg-type]
-
-    def deepest_beside_it() -> int:
-        thread = threading.Thread(target=another_thread)
-        thread.start()
-        thread.join()
-        with pytest.raises(ValueError, match="4300"):
-            int("9" * 5_000)
-        return deepest_python()
-
-    digits = sys.get_int_max_str_digits()
+def test_limits_that_the_host_sets_between_calls_are_kept(call: Callable[..., int]) -> None:
+    """They do not change the budget of a call."""
+    budget, digits = call(deepest_python), sys.get_int_max_str_digits()
+    sys.setrecursionlimit(5_678)
+    sys.set_int_max_str_digits(9_000)
     try:
-        assert call(deepest_beside_it) + 1 == call(deepest_python)
-        assert found == [(1_234, digits), (5_678, 0)]
-        assert (sys.getrecursionlimit(), sys.get_int_max_str_digits()) == (5_678, 0)
+        assert (call(deepest_python), call(sys.get_int_max_str_digits)) == (budget, 4_300)
+        assert (sys.getrecursionlimit(), sys.get_int_max_str_digits()) == (5_678, 9_000)
     finally:
         sys.set_int_max_str_digits(digits)
 
 
-def test_a_name_that_was_taken_out_of_sys_is_no_other_function(call: Callable[..., int]) -> None:
-    """As in a state machine's module that says ``from sys import setrecursionlimit``."""
-    names: dict[str, Callable[[int], None]] = {}
-    exec("from sys import setrecursionlimit, set_int_max_str_digits", names)
-
-    def deepest_under_mine() -> int:
-        names["setrecursionlimit"](FRAMES + 200)
-        return deepest_python()
-
-    found = {from_deeper(levels, lambda: call(deepest_under_mine)) for levels in (0, 7, 100)}
-    assert found == {call(deepest_python) + 199}
-
-
-def test_a_thread_that_asks_for_too_little_harms_nobody(call: Callable[..., int]) -> None:
+def test_a_thread_that_asks_for_too_little_harms_nobody() -> None:
     """It was started by a command, and the node goes on with what it leaves."""
     sys.setrecursionlimit(1_234)
 
@@ -170,7 +135,7 @@ def test_a_thread_that_asks_for_too_little_harms_nobody(call: Callable[..., int]
         thread.join()
         return 0
 
-    call(start_one)
+    call_in_thread(start_one)
     assert sys.getrecursionlimit() == 1_234
 
 
@@ -186,18 +151,20 @@ def test_calls_of_several_threads_take_turns(call: Callable[..., int]) -> None:
     assert (len(found), len(set(found)), sys.getrecursionlimit()) == (200, 1, 1_234)
 
 
-def test_a_program_that_imports_the_library_anew_answers_as_the_others() -> None:
-    """As a notebook does, or a test that empties ``sys.modules``; both copies count alike, and take turns."""
-    spec = importlib.util.find_spec(fixed_stack.__name__)
-    assert spec is not None
-    assert spec.loader is not None
-    anew = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(anew)
-    sys.setrecursionlimit(1_234)
-    for probe in (deepest_python, deepest_under_another_limit, sys.getrecursionlimit):
-        assert anew.call_in_thread(probe) == call_in_thread(probe)
-    found = call_in_thread(lambda: anew._limits.turn.locked())
-    assert (found, sys.getrecursionlimit()) == (True, 1_234)
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
+    """The thread that would restore them does not exist in the child."""
+    sys.setrecursionlimit(4_321)
+    has_begun, may_end = threading.Event(), threading.Event()
+    caller = threading.Thread(target=call_with_moved_limit, args=(lambda: has_begun.set() or may_end.wait(),))
+    caller.start()
+    has_begun.wait()
+    child = os.fork()
+    if child == 0:
+        os._exit(call_with_moved_limit(int, 7) if sys.getrecursionlimit() == 4_321 else 1)
+    may_end.set()
+    caller.join()
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
 def test_the_programs_context_is_not_seen(call: Callable[..., int]) -> None:

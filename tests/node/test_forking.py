@@ -24,7 +24,7 @@ from .machines import Ledger
 from .stage import DEADLINE_S
 
 PROGRAM = """
-import os, signal, sys, time
+import multiprocessing, os, signal, sys, time
 import trio
 from replog import open_replica
 from tests.node.test_forking import settings
@@ -40,7 +40,7 @@ async def main():
         if not pid:
             child()
             {in_child}
-            return
+            os._exit(0)
         with trio.fail_after({deadline_s}):
             {in_parent}
             for _ in range(3):
@@ -52,6 +52,9 @@ print("left", flush=True)
 WAIT = """while not (ended := os.waitpid(pid, os.WNOHANG))[0]:
                 await trio.sleep(0.01)
             print("child", os.waitstatus_to_exitcode(ended[1]), flush=True)"""
+WAIT_AND_EXIT = """print("child", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
+            os._exit(0)"""
+"""For the parent of a child that uses the event loop: the parent cannot rely on the loop afterwards."""
 
 
 def settings(folder: str, port: int) -> ReplicaConfig:
@@ -74,18 +77,36 @@ def program(
     )
 
 
-@pytest.mark.parametrize(
-    ("child", "code"),
-    [("sys.exit(7)", 7), ("os._exit(7)", 7), ("raise ValueError('the child')", 1), ("pass", 0)],
-)
+@pytest.mark.parametrize(("child", "code"), [("os._exit(7)", 7), ("os.execvp('false', ['false'])", 1)])
 def test_a_child_that_leaves_harms_nothing(place: tuple[str, int], child: str, code: int) -> None:
-    """It ends as it wants to, hands nothing over and writes nothing; the replica goes on in its parent."""
+    """The replica keeps running in the parent after the child exits or execs."""
     done, errors = program(place, child=child).communicate(timeout=2 * DEADLINE_S)
     lines = done.splitlines()
     assert f"child {code}" in lines, errors
     assert [line for line in lines if line.isdecimal()] == ["2", "3", "4"], errors
     assert lines[-1] == "left"
-    assert ("ValueError: the child" in errors) == (code == 1)
+
+
+def test_a_multiprocessing_worker_harms_nothing(place: tuple[str, int]) -> None:
+    """``multiprocessing`` ends its children with ``os._exit``, even if their function calls ``sys.exit``."""
+    in_parent = """worker = multiprocessing.get_context("fork").Process(target=sys.exit, args=(7,))
+            worker.start()
+            await trio.to_thread.run_sync(worker.join)
+            print("worker", worker.exitcode, flush=True)"""
+    done, errors = program(place, in_parent=in_parent).communicate(timeout=2 * DEADLINE_S)
+    assert done.splitlines() == ["worker 7", "2", "3", "4", "left"], errors
+
+
+def test_a_child_that_unwinds_the_replica_writes_nothing(place: tuple[str, int]) -> None:
+    """A child that calls ``sys.exit`` may stall the event loop of its parent, but the stored data stays intact."""
+    done, errors = program(place, child="sys.exit(7)", in_parent=WAIT_AND_EXIT).communicate(timeout=2 * DEADLINE_S)
+    assert done.splitlines() == ["child 7"], errors
+
+    async def reopen() -> bytes:
+        async with open_replica(settings(*place), Ledger()) as replica:
+            return (await replica.submit(b"a")).reply
+
+    assert trio.run(reopen) == b"2"
 
 
 def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
@@ -95,7 +116,7 @@ def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
                     await ask()
                 except Exception as error:
                     print("child heard", type(error).__name__, error, flush=True)"""
-    done, errors = program(place, in_child=in_child).communicate(timeout=2 * DEADLINE_S)
+    done, errors = program(place, in_child=in_child, in_parent=WAIT_AND_EXIT).communicate(timeout=2 * DEADLINE_S)
     heard = [line for line in done.splitlines() if line.startswith("child heard")]
     assert len(heard) == 2, (done, errors)
     assert all("fork" in said for said in heard)
@@ -198,7 +219,7 @@ def test_a_child_that_stays_in_the_loop_does_not_spin(place: tuple[str, int]) ->
             await trio.sleep(0.5)
             print("steps", steps.count, flush=True)
             os._exit(0)"""
-    done, errors = program(place, in_child=in_child).communicate(timeout=2 * DEADLINE_S)
+    done, errors = program(place, in_child=in_child, in_parent=WAIT_AND_EXIT).communicate(timeout=2 * DEADLINE_S)
     steps = next((int(line.split()[1]) for line in done.splitlines() if line.startswith("steps")), None)
     assert steps is not None, (done, errors)
     assert steps < 500

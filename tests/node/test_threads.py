@@ -34,41 +34,23 @@ async def main():
         if {is_cancelled_before}:
             nursery.cancel_scope.cancel()
             await trio.lowlevel.cancel_shielded_checkpoint()
-        lock = trio._core._run.GLOBAL_RUN_CONTEXT.runner.entry_queue.lock
-        is_held, may_go = threading.Event(), threading.Event()
-        def hold():
-            with lock:
-                is_held.set()
-                may_go.wait()
-        if {is_loop_woken}:
-            threading.Thread(target=hold).start()
-            is_held.wait()
         child = os.fork()
         if not child:
             nursery.cancel_scope.cancel()
             return
-        may_go.set()
-        with trio.CancelScope(shield=True):
-            while not (ended := os.waitpid(child, os.WNOHANG))[0]:
-                await trio.sleep(0.01)
-        print("child", os.waitstatus_to_exitcode(ended[1]), flush=True)
-        may_end.set()
+        print("child", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+        os._exit(0)  # the child has used the event loop, so the parent cannot rely on it
 
 trio.run(main)
 """
 
 
-@pytest.mark.parametrize("is_loop_woken", [False, True])
 @pytest.mark.parametrize("is_cancelled_before", [False, True])
-def test_a_child_waits_for_no_thread_of_its_parent(is_cancelled_before: bool, is_loop_woken: bool) -> None:
-    """It leaves at once, whenever it is cancelled and whatever a thread held just then; the parent waits for the work.
-
-    ``is_loop_woken``: a thread is about to wake the loop, as the log's writer does after each group.
-    """
-    text = PROGRAM.format(is_cancelled_before=is_cancelled_before, is_loop_woken=is_loop_woken)
+def test_a_child_waits_for_no_thread_of_its_parent(is_cancelled_before: bool) -> None:
+    """A child that returns to the event loop by mistake still exits."""
+    text = PROGRAM.format(is_cancelled_before=is_cancelled_before)
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
-    assert done.stdout.splitlines()[0] == "child 0", done.stderr
-    assert len(done.stdout.splitlines()) == 2
+    assert done.stdout.splitlines() == ["child 0"], done.stderr
     assert done.returncode == 0
 
 

@@ -1,0 +1,68 @@
+"""Reads the memory limit that control groups (cgroups) impose on this process.
+
+A container runtime or systemd may set the limit on the process's own cgroup or on any ancestor, so the effective limit
+is the smallest one on the path to the root. Both cgroup v1 and v2 are supported. See cgroups(7) for the format of
+``/proc/self/cgroup`` and proc(5) for ``/proc/self/mountinfo``.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+_UNLIMITED_BYTES_MIN: Final = 2**62
+"""cgroup v1 reports "no limit" as a number close to 2**63. cgroup v2 reports it as ``max``."""
+
+
+def memory_limit_bytes(proc: Path = Path("/proc/self")) -> int | None:
+    """Return the effective cgroup memory limit, or None if there is none or it cannot be read.
+
+    Args:
+        proc: The process's directory in procfs.
+    """
+    limits = []
+    with suppress(OSError, ValueError):
+        for path in _limit_files(proc):
+            with suppress(OSError, ValueError):  # the file is absent, or it contains "max"
+                limits.append(int(path.read_bytes()))
+    return min((limit for limit in limits if limit < _UNLIMITED_BYTES_MIN), default=None)
+
+
+def _limit_files(proc: Path) -> Iterator[Path]:
+    """Yield the limit file of the process's cgroup and of every ancestor that is visible."""
+    for line in _lines(proc / "cgroup"):
+        _, controllers, group = line.split(":", 2)
+        if not controllers:
+            file_system, file_name = "cgroup2", "memory.max"
+        elif "memory" in controllers.split(","):
+            file_system, file_name = "cgroup", "memory.limit_in_bytes"
+        else:
+            continue
+        for root, mount_point in _mounts(proc, file_system):
+            # A container often mounts only its own subtree. A cgroup outside the cgroup namespace starts with "/..".
+            path = PurePosixPath(group)
+            if path.is_relative_to(root) and ".." not in (relative := path.relative_to(root)).parts:
+                yield from (Path(mount_point, level, file_name) for level in (relative, *relative.parents))
+
+
+def _mounts(proc: Path, file_system: str) -> Iterator[tuple[str, str]]:
+    """Yield the root cgroup and the mount point of each mount of this type that can hold the memory controller."""
+    for line in _lines(proc / "mountinfo"):
+        mount, _, source = line.partition(" - ")
+        kind, *_, options = source.split(" ")
+        if kind == file_system and (kind == "cgroup2" or "memory" in options.split(",")):
+            root, mount_point = mount.split(" ")[3:5]
+            yield _unescape(root), _unescape(mount_point)
+
+
+def _lines(path: Path) -> list[str]:
+    return [os.fsdecode(line) for line in path.read_bytes().splitlines()]
+
+
+def _unescape(field: str) -> str:
+    """Decode the octal escapes that mountinfo uses for whitespace and backslashes."""
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), field)

@@ -1,0 +1,20 @@
+"""Records whether replog owns this process or runs inside a host program.
+
+``replog serve`` owns its process and may tune it, for example by raising the limit of open files. An embedded replica
+leaves such settings to its host (docs/EMBEDDING.md).
+"""
+
+from __future__ import annotations
+
+_is_dedicated = False
+
+
+def dedicate_process() -> None:
+    """Declare that this process runs one replica and nothing else."""
+    global _is_dedicated
+    _is_dedicated = True
+
+
+def is_process_dedicated() -> bool:
+    """Return whether ``dedicate_process`` was called."""
+    return _is_dedicated

@@ -1,0 +1,76 @@
+"""No source file uses a private name of a dependency or of the standard library."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+
+import pytest
+
+from .imports import ROOT, files
+
+PACKAGES = ("replog", "shop_sm", "bench", "examples")
+DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_make"}
+"""Public despite the underscore: ``os._exit`` and the methods of named tuples."""
+LOOKUPS = {"getattr", "setattr", "hasattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
+
+
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.endswith("__") and name not in DOCUMENTED
+
+
+def defined_names(tree: ast.AST) -> Iterator[str]:
+    """Yield the functions, classes, variables and instance attributes that a module defines."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+                yield name
+            case ast.Name(id=name, ctx=ast.Store()) | ast.Attribute(ast.Name("self"), name, ast.Store()):
+                yield name
+
+
+def private_uses(tree: ast.AST, ours: set[str]) -> Iterator[tuple[int, str]]:
+    """Yield the line and the name of each use of a foreign private name.
+
+    A name is foreign if the code reaches it through a foreign import, or if this project defines it nowhere.
+    """
+    imported = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and not node.level):
+            for alias in node.names:
+                path = [*(node.module.split(".") if isinstance(node, ast.ImportFrom) else ()), *alias.name.split(".")]
+                if path[0] not in PACKAGES:
+                    imported.add(alias.asname or alias.name.partition(".")[0])
+                    yield from ((node.lineno, name) for name in path if is_private(name))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Attribute) and is_private(node.attr):
+            if node.attr not in ours or ast.unparse(node).partition(".")[0] in imported:
+                yield node.lineno, node.attr
+        elif isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in LOOKUPS:
+            texts = [item.value for item in node.args if isinstance(item, ast.Constant) and isinstance(item.value, str)]
+            names = [name for text in texts for name in text.split(".")]
+            yield from ((node.lineno, name) for name in names if is_private(name) and name not in ours)
+
+
+def test_no_source_file_uses_a_foreign_private_name() -> None:
+    trees = {path.relative_to(ROOT): ast.parse(path.read_text()) for path in files(*PACKAGES)}
+    ours = {name for tree in trees.values() for name in defined_names(tree)}
+    assert not [f"{path}:{line}: {name}" for path, tree in trees.items() for line, name in private_uses(tree, ours)]
+
+
+@pytest.mark.parametrize(
+    ("source", "is_found"),
+    [
+        ("import trio._core", True),
+        ("from trio._core import run", True),
+        ("from trio import _core", True),
+        ("import trio as t; t.lowlevel._ours", True),
+        ("sys.modules['trio']._core", True),
+        ("self._isLeader()", True),
+        ("getattr(manager, '_epoll')", True),
+        ("importlib.import_module('anyio._backends')", True),
+        ("import os; os._exit(0); client._ours; error.__notes__", False),
+    ],
+)
+def test_the_check_finds_each_kind_of_use(source: str, is_found: bool) -> None:
+    assert any(private_uses(ast.parse(source), {"_ours"})) == is_found

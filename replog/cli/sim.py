@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 from cyclopts import Parameter
 
@@ -37,10 +37,14 @@ def sim(
     replicas: WholeNumber | None = None,
     state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS")] = None,
     steps: WholeNumber = STEPS_PER_SEED,
+    membership: Literal["changing", "fixed"] | None = None,
     jobs: WholeNumber | None = None,
     json: AsJson = False,
 ) -> int:
-    """Run the real core through every fault there is, once a seed, and check what comes out.
+    """Run the real core through simulated faults, once a seed, and check what comes out.
+
+    Each seed draws its own mix of network, process, disk and clock faults, including lost disks. Half of the seeds also
+    add, promote and remove members and witnesses.
 
     Ends with 0 if nothing was violated, with 1 otherwise and then says how to replay each violation.
 
@@ -54,11 +58,13 @@ def sim(
         Live again what a real node wrote down (`replog serve --record FILE`), and tell it line by line; ends with 1 if
         something comes out that is not what the node did.
     replicas
-        Size of the clusters; each seed picks 1, 3 or 5 if left out.
+        Initial number of voters; each seed picks 1, 3 or 5 if left out.
     state_machine
         What the replicas run; a register that remembers everything if left out.
     steps
         Simulated events a seed before its faults end.
+    membership
+        Whether the membership changes during a run; each seed decides if left out.
     jobs
         Processes to use; as many as there are cores if left out.
     """
@@ -72,22 +78,36 @@ def sim(
     if replay_record is not None:
         return _replay_record(replay_record, is_json=json)
     find_modules_here()
+    changes = None if membership is None else membership == "changing"
     if replay is not None:
-        return _replay(replay, replicas, state_machine, steps, is_json=json)
+        return _replay(replay, replicas, state_machine, steps, changes=changes, is_json=json)
     assert seeds is not None
-    return _run(seeds, replicas, state_machine, steps, jobs, is_json=json)
+    return _run(seeds, replicas, state_machine, steps, jobs, changes=changes, is_json=json)
 
 
 def _run(
-    seeds: range, replicas: int | None, state_machine: str | None, steps: int, jobs: int | None, *, is_json: bool
+    seeds: range,
+    replicas: int | None,
+    state_machine: str | None,
+    steps: int,
+    jobs: int | None,
+    *,
+    changes: bool | None,
+    is_json: bool,
 ) -> int:
     from replog.sim import run_seeds
 
     with _progress(len(seeds)) as on_seed:
         report = run_seeds(
-            seeds, replicas=replicas, state_machine=state_machine, steps=steps, processes=jobs, on_seed=on_seed
+            seeds,
+            replicas=replicas,
+            state_machine=state_machine,
+            steps=steps,
+            processes=jobs,
+            on_seed=on_seed,
+            changes=changes,
         )
-    again = replay_command(replicas, state_machine, steps)
+    again = replay_command(replicas, state_machine, steps, changes=changes)
     if is_json:
         print_json(_fields(report, again))
     else:
@@ -95,12 +115,13 @@ def _run(
     return ExitCode.BUG if report.violations else ExitCode.OK
 
 
-def replay_command(replicas: int | None, state_machine: str | None, steps: int) -> str:
+def replay_command(replicas: int | None, state_machine: str | None, steps: int, *, changes: bool | None = None) -> str:
     """The command that tells a seed's story, up to the seed itself: all that decides the story beside the seed."""
     words = ["replog", "sim"]
     words += ["--replicas", str(replicas)] if replicas is not None else []
     words += ["--state-machine", state_machine] if state_machine is not None else []
     words += ["--steps", str(steps)] if steps != STEPS_PER_SEED else []
+    words += ["--membership", "changing" if changes else "fixed"] if changes is not None else []
     return shlex.join([*words, "--replay"])
 
 
@@ -229,12 +250,14 @@ class _Notes:
             note(f"{self._done:,} of {self._total:,} seeds after {now_s - self._began_s:.0f} s")
 
 
-def _replay(seed: int, replicas: int | None, state_machine: str | None, steps: int, *, is_json: bool) -> int:
+def _replay(
+    seed: int, replicas: int | None, state_machine: str | None, steps: int, *, changes: bool | None, is_json: bool
+) -> int:
     from replog.sim import replay
 
     story: list[str] = []
     say: Callable[[str], None] = story.append if is_json else print_line
-    result = replay(seed, say, replicas=replicas, state_machine=state_machine, steps=steps)
+    result = replay(seed, say, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
     violation = result.violation
     if is_json:
         found = None if violation is None else {"checker": violation[0], "sentence": violation[1]}

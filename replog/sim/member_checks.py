@@ -6,7 +6,9 @@ slots below it. Both have to be the same one.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection
+from itertools import pairwise
 from typing import NamedTuple
 
 from ..paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, node_name
@@ -42,6 +44,18 @@ class MembershipChecker:
     def in_sight(self) -> list[Membership]:
         """Those without whose quorums a cluster may not go on: the newest, the one before, and what may be the next."""
         return [*self.released[-2:], *(one for one in self._proposed if _follows(one, self.newest))]
+
+    def count_changes(self) -> Counter[str]:
+        """Count what the chosen membership changes did, by kind."""
+        count: Counter[str] = Counter()
+        for old, new in pairwise(self.released):
+            added, promoted = set(new.members) - set(old.members), set(new.voters) - set(old.voters)
+            count["member_added"] += len(added)
+            count["member_promoted"] += len(promoted)
+            count["member_removed"] += len(set(old.members) - set(new.members))
+            count["witness_added"] += len(added.intersection(new.witnesses))
+            count["witness_promoted"] += len(promoted.intersection(new.witnesses))
+        return count
 
     def of(self, ballot: Ballot) -> Membership:
         """Whose quorums count at ``ballot``: linked to the one before by a released change (M3)."""

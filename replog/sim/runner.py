@@ -13,6 +13,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -96,7 +97,7 @@ class Simulation:
         steps: int,
         trace: Trace | None,
         state_machine: str | None = None,
-        changes: bool = False,
+        changes: bool | None = False,
     ) -> None:
         self.world = World(seed, trace, epoch_ms=EPOCH_MS)
         self.workload = workload
@@ -244,7 +245,7 @@ class Simulation:
                     raise ViolationFound(Violation("equal digest", f"{where}: {why}"))
 
     def result(self, violation: Violation | None) -> SeedResult:
-        faults = self.faults.count + self.network.count
+        faults = self.faults.count + self.network.count + self.checker.members.count_changes()
         for host in self.hosts.values():
             faults += host.count
         for client in self.clients:
@@ -281,19 +282,18 @@ def run_seed(
     state_machine: str | None = None,
     steps: int = 2_500,
     trace: Trace | None = None,
-    changes: bool = False,
+    changes: bool | None = None,
 ) -> SeedResult:
     """Run one seed.
 
     Parameters
     ----------
     seed: decides everything.
-    replicas: cluster size; None lets the seed choose 1, 3 or 5.
+    replicas: initial number of voters; None lets the seed choose 1, 3 or 5.
     state_machine: ``module:Class``; None is the simulator's own.
     steps: events before the faults end.
     trace: called with every line of the story.
-    changes: whether the members change, to any one to five of seven nodes; not in every such life does the cluster
-        go on yet (``docs/SIMULATOR.md``).
+    changes: whether the membership changes during the run; None lets the seed decide, and half of all seeds change it.
 
     Raises
     ------
@@ -347,15 +347,10 @@ def _become_worker() -> None:
     gc.set_threshold(_LIFE_OBJECTS)
 
 
-def _work_apart(task: tuple[int, int | None, str | None, int]) -> SeedResult:
-    result = _work(task)
+def _work_apart(run: Callable[[int], SeedResult], seed: int) -> SeedResult:
+    result = run(seed)
     gc.collect()
     return result
-
-
-def _work(task: tuple[int, int | None, str | None, int]) -> SeedResult:
-    seed, replicas, state_machine, steps = task
-    return run_seed(seed, replicas=replicas, state_machine=state_machine, steps=steps)
 
 
 def run_seeds(
@@ -367,8 +362,11 @@ def run_seeds(
     processes: int | None = None,
     on_seed: Callable[[SeedResult], None] | None = None,
     violations_max: int = 10,
+    changes: bool | None = None,
 ) -> SimulationReport:
     """Run many seeds, on all cores unless ``processes`` says otherwise; stops after ``violations_max`` violations.
+
+    ``replicas``, ``state_machine``, ``steps`` and ``changes`` mean the same as in ``run_seed``.
 
     Raises
     ------
@@ -383,13 +381,13 @@ def run_seeds(
     began_s = time.monotonic()
     report = SimulationReport(0, 0, {}, 0, 0, 0, 0, 0, 0, 0, [], 0.0)
     faults: Counter[str] = Counter()
-    tasks = [(seed, replicas, state_machine, steps) for seed in seeds]
+    run = partial(run_seed, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
     count = processes or os.cpu_count() or 1
     context = multiprocessing.get_context("spawn")
-    is_shared = count > 1 and len(tasks) > 1
-    pool = context.Pool(min(count, len(tasks)), _become_worker) if is_shared else None
+    is_shared = count > 1 and len(seeds) > 1
+    pool = context.Pool(min(count, len(seeds)), _become_worker) if is_shared else None
     try:
-        results = map(_work, tasks) if pool is None else pool.imap_unordered(_work_apart, tasks, chunksize=4)
+        results = map(run, seeds) if pool is None else pool.imap_unordered(partial(_work_apart, run), seeds, 4)
         for result in results:
             report.seeds += 1
             report.steps += result.steps

@@ -34,6 +34,8 @@ BUFFER_BYTES = 2**26
 
 NODES_WITH_CHANGES = 7
 """Where the members change, so many nodes are there to choose from."""
+MEMBERSHIP_CHANGE_RATE = 0.5
+"""The share of seeds that change membership. The others keep the checks that need a fixed membership."""
 
 
 class Drawn(NamedTuple):
@@ -45,17 +47,22 @@ class Drawn(NamedTuple):
     clients: ClientWeather
 
 
-def draw(world: World, replicas: int | None, *, are_members_changed: bool, are_commands_long: bool = False) -> Drawn:
+def draw(
+    world: World, replicas: int | None, *, are_members_changed: bool | None, are_commands_long: bool = False
+) -> Drawn:
     """Everything but the faults.
 
     Parameters
     ----------
     replicas: how many voters; None draws it too.
-    are_members_changed: whether there are nodes to change them for.
+    are_members_changed: whether there are nodes to change them for; None lets the seed decide.
     are_commands_long: whether commands may have any length; else some nodes have room for a few of our short ones only.
     """
     membership = _draw_membership(world, replicas)
-    spares = range(len(membership.members) + 1, NODES_WITH_CHANGES + 1) if are_members_changed else ()
+    if are_members_changed is None:
+        are_members_changed = world.stream("membership changes").random() < MEMBERSHIP_CHANGE_RATE
+    first_spare = len(membership.members) + 1
+    spares = range(first_spare, max(first_spare, NODES_WITH_CHANGES) + 1) if are_members_changed else ()
     nodes = (*membership.members, *map(NodeId, spares))
     paxos, sessions = _draw_paxos(world, are_commands_long), _draw_sessions(world.stream("sessions"))
     changes = world.stream("sessions later")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 SEEDS = (2246, 2239)
-"""One elects nine leaders, the other fetches states from peers seven times."""
+"""The first seed changes membership and the second keeps it fixed."""
 
 
 def story(seed: int, hash_seed: str) -> list[str]:

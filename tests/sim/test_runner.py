@@ -13,7 +13,7 @@ import pytest
 from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError, Lacking
-from replog.sim import run_seed, run_seeds
+from replog.sim import SeedResult, replay, run_seed, run_seeds
 from replog.sim.checkers import ViolationFound
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
@@ -30,6 +30,9 @@ FAULTS = {
     "slow_disk", "stalled_disk", "write_stalled", "full_disk", "failing_write", "write_failed", "damaged_record",
     "damage_repaired", "damaged_promise", "damaged_acceptance", "wiped_disk", "incarnation_refused", "state_transfer",
     "full_everywhere", "hanging_state", "full_state", "cut_jobs", "install_crash", "space_awaited",
+    # membership
+    "change_members", "members_changed", "member_added", "member_promoted", "member_removed", "witness_added",
+    "witness_promoted", "rejoined", "removed_node_ended", "client_read_refused_no_state",
     # journals
     "journal_replayed", "journal_torn", "journal_damaged", "journal_switched", "journal_not_made", "checkpoint_cut",
     # clocks
@@ -82,7 +85,22 @@ def test_that_the_members_change_can_be_given() -> None:
     changed = [run_seed(seed, changes=True) for seed in range(6)]
     assert [result.violation for result in changed] == [None] * 6
     assert sum(result.faults.get("members_changed", 0) for result in changed) > 20
-    assert "members_changed" not in run_seed(6).faults
+    assert not any("members_changed" in run_seed(seed, changes=False).faults for seed in range(3))
+
+
+def test_the_seed_decides_whether_membership_changes() -> None:
+    """A seed run alone does exactly what it does in a range, so `--replay` reproduces it."""
+    results: list[SeedResult] = []
+    run_seeds(range(1, 8), steps=1000, processes=1, on_seed=results.append)
+    assert {"change_members" in result.faults for result in results} == {True, False}
+    assert results == [replay(seed, lambda _: None, steps=1000) for seed in range(1, 8)]
+
+
+def test_a_cluster_of_seven_changes_membership() -> None:
+    """A spare node exists however many nodes found the cluster."""
+    result = run_seed(1, replicas=7, changes=True)
+    assert result.violation is None
+    assert "change_members" in result.faults
 
 
 def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
@@ -102,7 +120,7 @@ def test_a_set_that_is_iterated_over_is_found() -> None:
 
 def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
     """A process has one machine, which stays when its state is replaced."""
-    result = run_seed(37, state_machine="tests.sim.broken_machines:Remembers")
+    result = run_seed(37, state_machine="tests.sim.broken_machines:Remembers", changes=False)
     assert result.violation is not None
     assert result.violation.checker == "equal digest"
 
@@ -173,6 +191,27 @@ def test_the_command_reports_in_json(capsys: pytest.CaptureFixture[str]) -> None
         "seeds", "steps", "faults", "elections", "slots_chosen", "commands_applied", "violations", "seconds",
     } <= set(report)  # fmt: skip
     assert (report["seeds"], report["violations"]) == (3, [])
+
+
+@pytest.mark.parametrize("machine", [(), ("--state-machine", "shop_sm:Shop")])
+def test_the_default_swarm_reports_membership_faults(
+    machine: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Membership changes, witnesses and lost disks need no option."""
+    code, out = sim("--seeds", "0:12", *machine, "--jobs", "1", "--json", capsys=capsys)
+    assert code == 0
+    assert {"members_changed", "member_removed", "witness_added", "wiped_disk"} <= set(json.loads(out)["faults"])
+
+
+@pytest.mark.parametrize("membership", ["changing", "fixed"])
+def test_the_replay_command_repeats_the_membership_option(membership: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """The printed command finds the same violation after the same number of events."""
+    words = ("--replicas", "3", "--state-machine", "tests.sim.broken_machines:Dice", "--membership", membership)
+    report = json.loads(sim("--seeds", "1:2", *words, "--json", capsys=capsys)[1])
+    (violation,) = report["violations"]
+    assert violation["replay"].split() == ["replog", "sim", *words, "--replay", "1"]
+    replayed = json.loads(sim(*words, "--replay", "1", "--json", capsys=capsys)[1])
+    assert (replayed["violation"]["checker"], replayed["steps"]) == (violation["checker"], report["steps"])
 
 
 def test_the_command_ends_with_one_and_says_how_to_replay(capsys: pytest.CaptureFixture[str]) -> None:

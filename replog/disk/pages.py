@@ -28,8 +28,6 @@ from .roots import INTEGER_KEY, PAGE_HEADER, TREE, Read, Root, Tree, UnfinishedC
 _BRANCH, _LEAF, _OVERFLOW = 0x01, 0x02, 0x04
 _BIG_DATA, _SUB_TREE = 0x01, 0x02
 _NO_PAGE: Final = 2**64 - 1
-_UNWRITTEN_PAGES_MAX: Final = 1024
-"""Pages that a transaction took from beyond the end of the file and gave back without writing them."""
 
 _RUN_BYTES_MAX: Final = 256 * 1024
 """Of pages that are read at once: they are looked at while the processor still has them."""
@@ -89,7 +87,8 @@ def check_pages(read: Read, size: int, layout: Layout) -> PageReport:
 def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | None:
     """Check as little as tells that the newest root page is the newest: the root pages, and the main trees under them.
 
-    It takes no longer for a large file. Every page is checked only to judge a commit that is not finished.
+    It takes no longer for a large file. Every page is checked only to judge a commit that is not finished, or a file
+    that ends before its last page.
     """
     check = _Check(read, size, layout)
     unfinished = check.check_roots()
@@ -132,6 +131,8 @@ class _Check:
         self._newest, self._older = read_roots(read, size)
         self.page_size = self._newest.page_size
         self._used = bytearray()
+        self._has_spare_overflow_pages = False
+        """Whether a value was found that has more overflow pages than its length needs."""
 
     def run(self) -> PageReport:
         unfinished = self.check_roots()
@@ -147,9 +148,16 @@ class _Check:
         return self._check_older(newest, self._older) if self._layout.is_older_ours else None
 
     def check_length(self) -> None:
-        """A file of ours reaches to the last page that was ever taken, if whoever writes it sees to that."""
+        """Check that every page beyond the end of the file is on the free list.
+
+        LMDB does not write a page that one transaction allocates and frees, so a valid file can end before its last
+        page. The stores preallocate their files, which makes this case and its full walk rare.
+        """
         end = (self._newest.last_page + 1) * self.page_size
-        if end > self._size:
+        if end <= self._size:
+            return
+        self._walk_all(self._newest)
+        if self._used.find(0, self._size // self.page_size) >= 0:
             raise Damaged(f"it is truncated: {self._size} bytes, and its last page ends at {end}")
 
     def records_from(self, name: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -158,7 +166,15 @@ class _Check:
         tree = self._named_trees(self._newest).get(name)
         if tree is None:
             raise Damaged(f"the main tree does not name the tree of {name.decode()}")
+        self._has_spare_overflow_pages = False  # the main tree was checked in full
+        is_tree_checked = False
         for key, flags, data in self._records(tree, name.decode(), start):
+            if self._has_spare_overflow_pages and not is_tree_checked:
+                # Only the tree's total of overflow pages tells spare pages from a corrupt page count.
+                whole = _Check(self._read, self._size, self._layout)
+                whole._used = bytearray(len(self._used))
+                whole._walk_named(name.decode(), tree)
+                is_tree_checked = True
             if key >= start:
                 yield key, self._big_data(data, 0) if flags & _BIG_DATA else data
 
@@ -172,13 +188,16 @@ class _Check:
 
     def _check_older(self, newest: Root, older: Root) -> UnfinishedCommit | None:
         """Under the older root page is the older tree, or a whole newer one whose commit did not get further."""
-        candidate = attrs.evolve(older, last_page=self._size // self.page_size + _UNWRITTEN_PAGES_MAX)
-        found = self._transaction_under(candidate)
+        file_pages = self._size // self.page_size
+        found = self._transaction_under(attrs.evolve(older, last_page=file_pages))
         if found == older.transaction:
             return None
         if found != newest.transaction + 1:
             raise self._misnamed(older, found)
-        self._walk_all(attrs.evolve(candidate, transaction=found))
+        # The commit's last page number is lost. Each page beyond the end of the file has an entry in the free list.
+        free_list_pages = min(older.free.leaf_pages + older.free.overflow_pages, file_pages)
+        unwritten_pages_max = free_list_pages * self.page_size // _PAGE_NUMBER.size
+        self._walk_all(attrs.evolve(older, last_page=file_pages + unwritten_pages_max, transaction=found))
         last_page = max(newest.last_page, older.last_page, self._used.rindex(1))
         return older.finished_as(found, last_page)
 
@@ -211,7 +230,7 @@ class _Check:
         for key, flags, data in self._records(root.main, "main"):
             if flags == _SUB_TREE and key in self._layout.trees and len(data) == TREE.size:
                 trees[key] = Tree(*TREE.unpack(data))
-            elif flags:
+            elif flags & ~_BIG_DATA:
                 raise Damaged(f"the main tree has a record {key!r} that no file of ours has")
         return trees
 
@@ -281,14 +300,23 @@ class _Check:
         return data
 
     def big_pages(self, data: bytes, name: str) -> int:
-        """Check the head of a big record and account for its pages; returns how many there are."""
+        """Check the header of a value's overflow pages, mark them as used, and return their count.
+
+        The header may count more pages than the value needs. When a transaction overwrites a value that it wrote
+        itself, LMDB keeps the pages if the new value fits (``mdb_cursor_put``). It also does so with its own free list
+        records (``mdb_freelist_save``). ``_Walk.check_counts`` detects a count that is too high.
+        """
         number, length = struct.unpack("<QI", data)
-        count: int = (PAGE_HEADER.size - 1 + length) // self.page_size + 1
-        self._take(number, count, f"the {name} tree")
+        needed = (PAGE_HEADER.size - 1 + length) // self.page_size + 1
+        self._take(number, needed, f"the {name} tree")
         header = self._read(number * self.page_size, PAGE_HEADER.size)
         found, _pad, flags, low, high = PAGE_HEADER.unpack(header)
-        if (found, flags, low | high << 16) != (number, _OVERFLOW, count):
+        count: int = low | high << 16
+        if (found, flags) != (number, _OVERFLOW) or count < needed:
             raise Damaged(f"big page {number} of the {name} tree is not what its number says")
+        if count > needed:
+            self._take(number + needed, count - needed, f"the {name} tree")
+            self._has_spare_overflow_pages = True
         return count
 
     def _big_data(self, data: bytes, start: int) -> bytes:

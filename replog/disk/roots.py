@@ -130,5 +130,5 @@ def _check_root(root: Root, map_size: int) -> None:
         raise Damaged(f"root page {root.page} names a page size of {page_size} bytes")
     if root.free.flags != INTEGER_KEY or root.main.flags != 0:
         raise Damaged(f"root page {root.page} has flags no file of ours has")
-    if map_size % page_size or (root.last_page + 1) * page_size > map_size:
+    if (root.last_page + 1) * page_size > map_size:
         raise Damaged(f"root page {root.page} names a map of {map_size} bytes and a last page {root.last_page}")

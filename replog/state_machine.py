@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 import inspect
 from collections.abc import Iterable, Iterator
-from typing import Protocol, overload
+from typing import ClassVar, Protocol, overload
 
 import msgspec
 
@@ -41,6 +41,10 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     offset: int
     session: int
     time_ms: int
+
+    is_from_first_release: ClassVar[bool] = False
+    """True for a command that the first release of replog logged and a migrated cluster replays. A state machine whose
+    rules have changed since must apply such a command by its old rules."""
 
 
 class StateView(Protocol):

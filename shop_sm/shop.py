@@ -50,6 +50,7 @@ from .commands import (
     decode_command,
 )
 from .expiry import expire_orders
+from .first_release import apply_old_command
 from .life_cycle import Action
 from .limits import BATCH_COMMANDS_MAX, EXPIRED_PER_COMMAND_MAX, SWEEP_MAX
 from .moment import Moment, moment_of
@@ -76,6 +77,9 @@ class Shop(StateMachine):
     """Products, stock, customers, orders and payments; see ``commands``, ``results``, ``queries``, ``answers``."""
 
     def apply(self, state: State, command: LogCommand) -> bytes:
+        if command.is_from_first_release:
+            apply_old_command(state, command.payload, command.time_ms)
+            return b""
         try:
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):

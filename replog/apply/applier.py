@@ -31,6 +31,7 @@ from ..state_machine import StateMachine
 from . import fixed_stack
 from .command_loop import CommandLoop, Outcome, SlotRun
 from .digest import RunningDigest
+from .first_release import SWITCH_KEY, FirstReleaseReplay
 from .fixed_stack import is_raising_warnings, warnings_never_raised
 from .limits import OFFSET_BITS
 from .pace import Pace, never
@@ -99,6 +100,7 @@ class Applier:
         self.is_inside_slot = False
         """Whether a slot has been begun and not run to its end: nothing may be read or made durable meanwhile."""
         self._pace = Pace()
+        self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
         self._outcomes: list[Outcome] = []
 
     @property
@@ -191,11 +193,16 @@ class Applier:
                 pace.left -= 1
                 try:
                     submission = decode_submission(data)
-                except MalformedSubmission:  # skipped, everywhere alike; an older log may hold such bytes
-                    self.submissions_malformed += 1
+                except MalformedSubmission:
+                    if (old := self._first_release.decode(data)) is not None:
+                        yield from self._first_release.apply(old, run, time_ms)
+                    else:  # skipped, everywhere alike; an older log may hold such bytes
+                        self.submissions_malformed += 1
                     continue
                 if not isinstance(submission, Commands):
                     door.apply(submission, run, time_ms)
+                    if isinstance(submission, SessionSettings) and submission.key == SWITCH_KEY:
+                        self._first_release.on_switch_entry()
                     continue
                 session = door.entered(submission, run)
                 if session is None:
@@ -226,10 +233,13 @@ class Applier:
                 raise loop.state.failure  # whatever became of it: the answers rest on a failed read
         elif isinstance(decoded, Membership):
             self.membership = follow(self._store, self.membership, decoded)
-        self.applied_through = slot
         digest = self._digest.close(slot)
-        if slot % self._sessions.options.digest_interval_slots == 0 and not self.is_bare:
+        if self._first_release.is_active:
+            yield from self._first_release.end_slot(run)
+            self._checkpoint = (slot if self.digest and not self.is_bare else BEFORE_LOG, self.digest)
+        elif slot % self._sessions.options.digest_interval_slots == 0 and not self.is_bare:
             self._checkpoint = (slot, digest)
+        self.applied_through = slot
         self._outcomes = run.outcomes
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
@@ -296,7 +306,7 @@ class Applier:
 
     def settings_to_tell(self) -> bytes:
         """What a leader has to tell the log, as a submission: those of sessions, if others are in force; or empty."""
-        return b"" if self.is_bare else self._door.settings_to_tell()
+        return b"" if self.is_bare else self._first_release.switch_entry() or self._door.settings_to_tell()
 
     def is_open(self, session: int, key: bytes) -> bool | None:
         """Whether there is this session; None: the slot that opens it was not applied here."""

@@ -90,6 +90,10 @@ class RunningDigest:
         self.large_bytes = 0
         return len(written)
 
+    def restart(self, value: bytes) -> None:
+        """Start a new chain from ``value``. Call it between two slots."""
+        self.value = self._folded = value
+
     def close(self, slot: Slot) -> bytes:
         """The digest after ``slot``."""
         told = bytearray()

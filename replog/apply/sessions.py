@@ -162,6 +162,8 @@ class Sessions:
     def __init__(self, options: SessionOptions, stored: Iterable[tuple[int, bytes]]) -> None:
         self.options = options
         """In force: the log says which."""
+        self.evicts_unused_first = True
+        """False while slots of the first release are replayed: it evicted the least recently applied session."""
         sessions = [_decode(number, data) for number, data in stored]
         sessions.sort(key=lambda session: (session.last_slot, session.last_rank))
         self._open = OrderedDict((session.number, session) for session in sessions)
@@ -182,6 +184,10 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._open)
 
+    def get(self, number: int) -> Session | None:
+        """Return the session of this number without checking a key, as the first release did."""
+        return self._open.get(number)
+
     def find(self, number: int, key: bytes) -> Session | None:
         """The session of this number, for whoever has its key. Keys are no secrets (``submissions``)."""
         session = self._open.get(number)
@@ -198,10 +204,16 @@ class Sessions:
         self._open[session.number] = session
         self._by_key[key] = session.number
         self.touch(session, slot, time_ms)
-        while len(self._open) > self.options.sessions_max:
+        while self.evicts_unused_first and len(self._open) > self.options.sessions_max:
             unused = next(iter(self._unused))
             self.close(unused if unused != session.number else next(iter(self._open)))
+        self.evict_surplus()
         return session
+
+    def evict_surplus(self) -> None:
+        """Close the least recently applied sessions until at most ``sessions_max`` are open."""
+        while len(self._open) > self.options.sessions_max:
+            self.close(next(iter(self._open)))
 
     def touch(self, session: Session, slot: Slot, time_ms: int) -> None:
         """The session applied something: it is the most recent one.

@@ -101,6 +101,7 @@ def problems_with(file: Path, config: ReplicaConfig, unknown: Mapping[str, str])
 
 def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
     """What keeps no node from starting, and still is likely a mistake."""
+    yield from _about_first_release(config, unknown)
     yield from _about_members(config)
     yield from _about_sessions(config)
     yield from _about_access(config)
@@ -180,6 +181,22 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
         check_exposure("it", _numeric(own), config)
     except ConfigError as error:
         yield str(error)
+
+
+def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
+    """Warn of a pending migration, and of unprotected links that only a migrated directory may have."""
+    from replog.directory.migration import began_in_first_release, is_first_release
+    from replog.node.exposure import check_exposure
+
+    if is_first_release(config.data_dir):
+        yield (
+            f"{config.data_dir} was written by the first release of replog. Starting the node migrates it, and that "
+            'release cannot open it afterwards; see "Upgrade from the first release" in docs/OPERATING.md.'
+        )
+    own = _own_address(config)
+    is_exempt = not config.insecure and began_in_first_release(config.data_dir)
+    if is_exempt and own and own not in unknown and (warning := check_exposure("it", _numeric(own), config)):
+        yield f"{warning}."
 
 
 def _numeric(address: str) -> list[str]:

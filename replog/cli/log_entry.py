@@ -124,17 +124,17 @@ def _batch_summary(batch: Batch, size: int) -> str:
 
 def _submission(data: bytes) -> dict[str, Any]:
     """A client's submission; bytes that are none are shown as such, because the log holds them all the same."""
+    from replog.apply.first_release_layout import decode_logged_submission
     from replog.apply.submissions import (
         CloseSession,
         Commands,
         MalformedSubmission,
         OpenSession,
         SessionSettings,
-        decode_submission,
     )
 
     try:
-        submission = decode_submission(data)
+        submission = decode_logged_submission(data)
     except MalformedSubmission:
         return {"kind": "malformed", "bytes": data}
     match submission:

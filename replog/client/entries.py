@@ -7,7 +7,8 @@ from typing import Literal
 
 import attrs
 
-from ..apply.submissions import Commands, MalformedSubmission, decode_submission
+from ..apply.first_release_layout import decode_logged_submission
+from ..apply.submissions import Commands, MalformedSubmission
 from ..paxos.ballot import node_name
 from ..paxos.membership import Membership
 from ..paxos.values import Batch, MalformedValue, NoOp, decode_value
@@ -97,7 +98,7 @@ def decode_entry(entry: LogEntry) -> DecodedEntry:
 
 def _commands(submission: bytes) -> list[LoggedCommand]:
     try:
-        decoded = decode_submission(submission)
+        decoded = decode_logged_submission(submission)
     except MalformedSubmission:
         return []
     if not isinstance(decoded, Commands):

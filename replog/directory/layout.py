@@ -8,6 +8,7 @@ DIR/            0700
   rejoin        only while it is becoming another node's (``rejoining``): nothing starts from it then
   genesis       with which batch its cluster began, as soon as that is known (``genesis``)
   founding      only while a state is brought into it (``founding``): nothing starts from it then
+  migrated      only if the first release formatted the directory (``migration``)
   log/          LMDB: everything Paxos must not forget, with the identity once more
   state/        LMDB: the state machine's data; made by the state store
 ```
@@ -43,14 +44,25 @@ from ..log.contract import Identity as Identity
 from ..log.environment import create_log
 from ..log.journaled import JournaledLogStore
 from ..log.on_disk import open_log
-from ..log.records import IDENTITY_KEY, decode_identity, encode_identity, is_of_format_before
+from ..log.records import (
+    FIRST_RELEASE_FORMAT,
+    FORMAT_VERSION,
+    IDENTITY_KEY,
+    decode_identity,
+    encode_identity,
+    is_of_format_before,
+)
 from ..log.space import LogLimits
 from ..paxos.ballot import NodeId, node_name
 from ..paxos.membership import Membership
+from ..process.logger import Logger
 from ..process.resources import lacking
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock
 from .lock import holder_of as holder_of
+from .migration import SESSIONS_NOTE, is_first_release, migrate
+
+log = Logger(__name__)
 
 IDENTITY_FILE: Final = IDENTITY_KEY.decode()
 ORIGIN_FILE: Final = "origin"
@@ -184,7 +196,7 @@ class DataDirectory:
         return self.path / STATE_FOLDER
 
     def open_log(self, limits: LogLimits | None = None) -> JournaledLogStore:
-        """Check the log's structure and open it.
+        """Check the log's structure and open it. Migrate a directory of the first release before that.
 
         Raises
         ------
@@ -197,6 +209,7 @@ class DataDirectory:
         except OSError as error:
             lack = lacking(f"{self.path} can't be read", error)
             raise lack or StorageError(f"{self.path} can't be read: {error}; check its owner and the disk.") from error
+        migration = migrate(self.path, self.log_path, self.state_path) if is_first_release(self.path) else None
         store = open_log(self.log_path, self._identity, limits, on_begun=self._renew_origin)
         try:
             store.log.distrust_if(set_back)
@@ -206,6 +219,17 @@ class DataDirectory:
         except BaseException:
             store.close()
             raise
+        if migration is not None:
+            log.warning(
+                "directory_migrated",
+                node=node_name(store.identity.node),
+                directory=str(self.path),
+                from_format=FIRST_RELEASE_FORMAT,
+                to_format=FORMAT_VERSION,
+                applied_through=migration.applied_through,
+                last_slot=migration.last_slot,
+                sessions=SESSIONS_NOTE,
+            )
         return store
 
     def close(self) -> None:
@@ -336,14 +360,14 @@ def compare_origin(path: Path) -> None:
     origin_path = path / ORIGIN_FILE
     log_path = path / LOG_FOLDER / DATA_FILE
     told, _, teller = origin_path.read_bytes().partition(b"told by ")
-    log = told.partition(b"after transaction ")[0]
-    if log == _inode_of(log_path) and teller and teller != _inode_of(origin_path):
+    log_inode = told.partition(b"after transaction ")[0]
+    if log_inode == _inode_of(log_path) and teller and teller != _inode_of(origin_path):
         raise Refused(
             f"an older copy of {path} was written over it, as {origin_path} shows: it may have "
             "forgotten what the node promised and acknowledged since. If the newer files are anywhere, put them back; "
             "else `replog rejoin` brings the node back with its state, while a quorum of the others runs."
         )
-    if log != _inode_of(log_path):
+    if log_inode != _inode_of(log_path):
         raise Refused(
             f"{path / LOG_FOLDER / DATA_FILE} is not the file that was formatted: {path} is a copy, or was restored "
             "from a backup. A copy may have forgotten what the node promised since it was made, so it must not take "

@@ -40,6 +40,7 @@ from .layout import (
     refuse_unformatted,
     write_origin,
 )
+from .migration import refuse_first_release
 
 _KEY: Final = REJOIN_FILE.encode()
 
@@ -75,6 +76,7 @@ class RejoiningDirectory:
 
     def __init__(self, path: Path) -> None:
         refuse_unformatted(path)
+        refuse_first_release(path)
         with _disk_errors(path):
             self._lock = DirectoryLock(path)
             self.path = path

@@ -32,6 +32,7 @@ from ..state.contract import MEMBERSHIP_KEY
 from ..state.report import verify_state
 from .genesis import noted_genesis
 from .layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
+from .migration import refuse_first_release
 
 Tell = Callable[[str], None]
 """Hears in words what is being done."""
@@ -156,6 +157,7 @@ def _look(path: Path, tell: Tell) -> Remnant:
     refuse_unformatted(path)
     if holder := holder_of(path):
         raise Refused(f"{path} is used by process {holder}: stop that node first.")
+    refuse_first_release(path)
     problems: list[str] = []
     with open_pinned_log(path / LOG_FOLDER) as log:
         identity = read_identity(path) or log.identity()

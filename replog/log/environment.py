@@ -24,7 +24,6 @@ from ..paxos.ballot import node_name
 from ..process.resources import lacking
 from .contract import Identity
 from .records import (
-    FORMAT_BEFORE,
     FORMAT_VERSION,
     IDENTITY_KEY,
     MEMBERSHIP_KEY,
@@ -143,8 +142,8 @@ def _raise_format(env: lmdb.Environment, data_path: Path, identity: Identity, po
             raised = msgspec.structs.replace(position, transaction=transaction.id())
             transaction.put(POSITION_KEY, encode_position(raised))
     except lmdb.Error as error:
-        raise lacking(f"{data_path} can't be written", error) or StorageError(
-            f"{data_path}: a write failed ({error}) that raises its format from {FORMAT_BEFORE} to {FORMAT_VERSION}. "
+        raise lacking_room(f"{data_path} can't be written", error) or StorageError(
+            f"{data_path}: a write failed ({error}) that raises its format to {FORMAT_VERSION}. "
             "Check the disk (dmesg, free space), then start the node again: it is of either format, and both are read."
         ) from error
 

@@ -30,6 +30,8 @@ FORMAT_VERSION: Final = 5
 """Of everything in ``log/``; another version is refused, never guessed at."""
 FORMAT_BEFORE: Final = 4
 """Knew no journal. It is read, and raised when a node starts on it."""
+FIRST_RELEASE_FORMAT: Final = 3
+"""Has the records of format 4 and an older layout of submissions. It is read, and raised by ``directory.migration``."""
 
 IDENTITY_KEY: Final = b"identity"
 MEMBERSHIP_KEY: Final = b"membership"
@@ -278,20 +280,25 @@ def encode_identity(identity: Identity) -> bytes:
 def decode_identity(data: bytes | memoryview | None) -> Identity:
     """Raises ``Damaged``; ``StorageError`` for a format version that is not read, whose message names it and those."""
     stored = _decode(IDENTITY_KEY, data, _StoredIdentity)
-    if stored.format_version not in (FORMAT_BEFORE, FORMAT_VERSION):
+    if stored.format_version not in (FIRST_RELEASE_FORMAT, FORMAT_BEFORE, FORMAT_VERSION):
         raise StorageError(
-            f"it has format version {stored.format_version} and this program reads versions {FORMAT_BEFORE} and "
-            f"{FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
+            f"it has format version {stored.format_version} and this program reads versions {FIRST_RELEASE_FORMAT} "
+            f"to {FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
         )
     return Identity(stored.cluster, stored.node, stored.incarnation, stored.membership)
 
 
 def is_of_format_before(identity: bytes | memoryview | None) -> bool:
-    """Whether a sound identity record is of the format before this one."""
+    """Return whether a sound identity record has an older format that is still read."""
+    return format_of(identity) in (FIRST_RELEASE_FORMAT, FORMAT_BEFORE)
+
+
+def format_of(identity: bytes | memoryview | None) -> int | None:
+    """Return the format version in an identity record; None if the record is damaged."""
     try:
-        return _decode(IDENTITY_KEY, identity, _StoredIdentity).format_version == FORMAT_BEFORE
+        return _decode(IDENTITY_KEY, identity, _StoredIdentity).format_version
     except Damaged:
-        return False
+        return None
 
 
 def _decode(key: bytes, data: bytes | memoryview | None, type_: type[_T]) -> _T:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 
+from ..directory.migration import began_in_first_release
 from ..errors import ConfigError
 from .settings import ReplicaConfig
 
@@ -66,6 +67,8 @@ def check_exposure(node: str, hosts: Iterable[str], config: ReplicaConfig) -> st
     if not exposed or is_encrypted(config):
         return ""
     told = f"{node} {UNPROTECTED.format(' and '.join(exposed))}"
-    if not config.insecure:
-        raise ConfigError(f"{told}. {_STEP}.")
-    return told
+    if config.insecure:
+        return told
+    if began_in_first_release(config.data_dir):
+        return f"{told}. This is allowed only because the first release, which had no TLS, made its directory. {_STEP}"
+    raise ConfigError(f"{told}. {_STEP}.")

@@ -21,6 +21,10 @@ MEMBERSHIP_KEY: Final = b"membership"
 """Of the record that says who belongs where the state stands; there is none before the first change."""
 GENESIS_KEY: Final = b"genesis"
 """Of the record that says with which batch the cluster began (``paxos.values.genesis_of``); older states have none."""
+FIRST_RELEASE_KEY: Final = b"first release"
+"""Of the record that holds a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (``apply.first_release``)."""
+REPLAYING: Final = b"replaying"
+SWITCHED: Final = b"switched"
 
 
 class StateSnapshot(Protocol):

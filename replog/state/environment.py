@@ -44,6 +44,8 @@ INCOMING_FOLDER: Final = "incoming"
 FRESH_FOLDER: Final = "fresh"
 POSITION_KEY: Final = b"position"
 FORMAT: Final = 3
+_FIRST_RELEASE_STATE_FORMAT: Final = 2
+"""Has the same rows and pages, and other records of the Applier. ``directory.migration`` converts them."""
 
 _ROWS_BYTES: Final = 256 * 1024
 """Rows that are read together end with the one that makes them so large."""
@@ -91,7 +93,7 @@ def checked_bytes(stored: bytes, name: str) -> bytes:
     return data
 
 
-def decode_position(stored: bytes | None) -> Position:
+def decode_position(stored: bytes | None, *, allow_first_release: bool = False) -> Position:
     """Raises ``Damaged`` or ``UnknownFormat``."""
     if stored is None:
         raise Damaged("it has no position record")
@@ -99,7 +101,13 @@ def decode_position(stored: bytes | None) -> Position:
         position = _position_decoder.decode(checked_bytes(stored, "position"))
     except msgspec.DecodeError as error:
         raise Damaged(f"its position record is no such record: {error}") from error
-    if position.format != FORMAT:
+    if position.format == _FIRST_RELEASE_STATE_FORMAT:
+        if not allow_first_release:
+            raise UnknownFormat(
+                f"it has format {position.format}, from the first release of replog; a node migrates it when it starts "
+                "on the data directory that this state was written in"
+            )
+    elif position.format != FORMAT:
         raise UnknownFormat(f"it has format {position.format} and this program reads format {FORMAT} only")
     return position
 
@@ -107,7 +115,7 @@ def decode_position(stored: bytes | None) -> Position:
 STATE_LAYOUT: Final = Layout(
     trees=TREE_NAMES,
     position_key=POSITION_KEY,
-    transaction_of=lambda data: decode_position(data).transaction,
+    transaction_of=lambda data: decode_position(data, allow_first_release=True).transaction,
     key_bytes=None,
     is_older_ours=True,
 )
@@ -119,8 +127,9 @@ class StateEnvironment(StateFile):
     ``get`` and ``rows`` belong to the owner's thread; ``transact`` and ``replace`` to one other thread at a time.
     """
 
-    def __init__(self, path: Path, step_bytes: int) -> None:
+    def __init__(self, path: Path, step_bytes: int, *, is_migrating: bool = False) -> None:
         super().__init__(path)
+        self._is_migrating = is_migrating
         self._step_bytes = step_bytes
         self._lock = threading.Lock()
         self._writing = threading.Lock()
@@ -169,7 +178,7 @@ class StateEnvironment(StateFile):
 
     def _read_position(self) -> Position:
         with begin_reading(self._env) as transaction:
-            position = decode_position(transaction.get(POSITION_KEY))
+            position = decode_position(transaction.get(POSITION_KEY), allow_first_release=self._is_migrating)
             if position.transaction != transaction.id():
                 raise Damaged(
                     f"its root page says transaction {transaction.id()} and its tree says {position.transaction}"

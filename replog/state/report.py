@@ -89,7 +89,7 @@ def damaged_rows(environment: PinnedEnvironment) -> list[str]:
 
 
 def _report(environment: PinnedEnvironment) -> StateReport:
-    position = decode_position(bytes(environment.transaction.get(POSITION_KEY, b"")))
+    position = decode_position(bytes(environment.transaction.get(POSITION_KEY, b"")), allow_first_release=True)
     pages = environment.pages
     return StateReport(
         applied_through=position.applied_through,

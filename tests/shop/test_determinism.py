@@ -22,6 +22,7 @@ APPLIED = [
     "shop",
     "ordering",
     "expiry",
+    "first_release",
     "moment",
     "catalogue",
     "accounts",

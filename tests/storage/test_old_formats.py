@@ -1,7 +1,7 @@
-"""A directory of formats that are not read any more is refused with a sentence that says what to do, and left alone.
+"""A directory of an unknown format is refused with a sentence that says what to do, and left alone.
 
-It was written by the code before (``old_directory.py``): log format 3, state format 2. One of the log format before
-this one is read, and raised (``format_4_directory.py``).
+``old_directory.py`` wrote one of log format 3 and state format 2; ``tests/migration`` migrates such directories. One of
+the log format before this one is read, and raised (``format_4_directory.py``).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from replog.directory.inspection import Finding, inspect, verify
 from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import StorageError
 from replog.log import journal_layout
-from replog.log.records import FORMAT_VERSION, encode_position, is_of_format_before
+from replog.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal
 from replog.log.report import open_pinned_log
 from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, NodeId
@@ -46,35 +46,41 @@ def contents(path: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("look", [open_directory, inspect, verify], ids=lambda look: look.__name__)
-def test_a_log_of_format_3_is_refused_and_left_as_it_is(old: Path, look: Callable[[Path], object]) -> None:
+@pytest.mark.parametrize("version", [2, 6])
+def test_an_unknown_format_is_refused_and_left_as_it_is(
+    old: Path, look: Callable[[Path], object], version: int
+) -> None:
     """Both numbers and the next step, from whatever opens the directory."""
+    set_format(old, version)
     before = contents(old)
     with pytest.raises(StorageError) as caught:
         look(old)
     assert str(caught.value) == (
-        f"{old / 'identity'}: it has format version 3 and this program reads versions 4 and 5 only; nothing was "
+        f"{old / 'identity'}: it has format version {version} and this program reads versions 3 to 5 only; nothing was "
         "changed, so use the release that wrote it."
     )
     assert contents(old) == before
 
 
-@pytest.mark.parametrize("look", [LmdbStateStore.open, look_at_state, verify_state], ids=lambda look: look.__name__)
-def test_a_state_of_format_2_is_refused_and_left_as_it_is(old: Path, look: Callable[[Path], object]) -> None:
-    """The log beside it may be of this format: then the state may be made again."""
+def set_format(path: Path, version: int) -> None:
+    _, *fields = msgspec.msgpack.decode((path / IDENTITY_FILE).read_bytes()[4:])
+    (path / IDENTITY_FILE).write_bytes(seal(IDENTITY_KEY, msgspec.msgpack.encode((version, *fields))))
+
+
+def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: Path) -> None:
+    """Only the migration of its whole directory may change it."""
     before = contents(old)
-    with pytest.raises(StorageError) as caught:
-        look(old / STATE_FOLDER)
-    words = str(caught.value)
-    assert words.startswith(
-        f"{old / STATE_FOLDER / 'data.mdb'}: it has format 2 and this program reads format 3 only; "
-    )
-    assert "nothing was changed. Use the release that wrote it, or have it made again: Stop this node" in words
+    assert look_at_state(old / STATE_FOLDER).applied_through == 8
+    assert verify_state(old / STATE_FOLDER)[1] == []
+    with pytest.raises(StorageError, match="format 2, from the first release"):
+        LmdbStateStore.open(old / STATE_FOLDER)
     assert contents(old) == before
 
 
 @pytest.mark.processes
 def test_a_node_does_not_start_on_it(old: Path) -> None:
     """``replog serve`` ends with the exit code of a storage failure and that sentence."""
+    set_format(old, 2)
     before = contents(old)
     settings = old.parent / "replica.toml"
     settings.write_text(f'data_dir = "{old.name}"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:1"}}\n')
@@ -82,7 +88,7 @@ def test_a_node_does_not_start_on_it(old: Path) -> None:
     done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=DEADLINE_S)
     assert done.returncode == StorageError.exit_code, done.stderr
     assert re.search(
-        r"format version 3.*versions 4 and 5 only.*use the release that wrote it", " ".join(done.stderr.split())
+        r"format version 2.*versions 3 to 5 only.*use the release that wrote it", " ".join(done.stderr.split())
     )
     assert "Traceback" not in done.stderr
     assert contents(old) == before

@@ -1,0 +1,168 @@
+"""The shop's rules in the first release, for its commands that a migrated log still holds.
+
+A replica that replays such a command must write the rows that the first release wrote, because other replicas applied
+it before the upgrade. These rules differ from today's:
+
+- An identifier is any 1 to 64 printable ASCII characters without a blank.
+- A currency is any three capital letters.
+- A payment for an order that is over is refused. Today it is accepted and owed back.
+- Payment references are not recorded, so one reference can pay several orders.
+
+Only the writes matter. No client can ask for the reply to such a command.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from replog.state_machine import State
+
+from . import catalogue, keys, ordering, records
+from .commands import (
+    AdjustStock,
+    Batch,
+    CancelOrder,
+    Command,
+    DeliverOrder,
+    ExpireOrders,
+    PayOrder,
+    PlaceOrder,
+    PutProduct,
+    RefundOrder,
+    RegisterCustomer,
+    ShipOrder,
+    WithdrawProduct,
+    decode_command,
+)
+from .expiry import expire_orders
+from .life_cycle import Action, Status
+from .limits import (
+    ADJUSTMENT_MAX,
+    BATCH_COMMANDS_MAX,
+    DAY_MINOR_MAX,
+    EXPIRED_PER_COMMAND_MAX,
+    PICTURE_URL_BYTES_MAX,
+    PRICE_MINOR_MAX,
+    RECEIVED_MAX,
+    SWEEP_MAX,
+)
+from .moment import Moment, moment_of
+from .records import Adjustment, Customer, Product
+from .rules import check_name, may_be_stored
+
+
+def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
+    """Write what the first release wrote for this command."""
+    try:
+        command = decode_command(payload)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return
+    moment = moment_of(state, time_ms)
+    expire_orders(state, moment, EXPIRED_PER_COMMAND_MAX)
+    if not isinstance(command, Batch):
+        _run(state, command, moment)
+    elif len(command.commands) <= BATCH_COMMANDS_MAX:
+        for single in command.commands:
+            _run(state, single, moment)
+    moment.keep(state)
+
+
+def _run(state: State, command: Command, moment: Moment) -> None:
+    match command:
+        case PlaceOrder():
+            _place_order(state, command, moment)
+        case PayOrder():
+            _pay_order(state, command, moment)
+        case ShipOrder():
+            ordering.advance_order(state, command.order, Action.SHIP, moment)
+        case DeliverOrder():
+            ordering.advance_order(state, command.order, Action.DELIVER, moment)
+        case CancelOrder():
+            ordering.advance_order(state, command.order, Action.CANCEL, moment)
+        case RefundOrder():
+            ordering.advance_order(state, command.order, Action.REFUND, moment)
+        case PutProduct():
+            _put_product(state, command)
+        case WithdrawProduct():
+            catalogue.withdraw_product(state, command, moment)
+        case AdjustStock():
+            _adjust_stock(state, command, moment)
+        case RegisterCustomer():
+            _register_customer(state, command, moment)
+        case ExpireOrders() if 0 < command.orders_max <= SWEEP_MAX:
+            expire_orders(state, moment, command.orders_max)
+
+
+def _is_identifier(text: str) -> bool:
+    return may_be_stored(text) and " " not in text
+
+
+def _is_currency(text: str) -> bool:
+    return len(text) == 3 and text.isascii() and text.isalpha() and text.isupper()
+
+
+def _place_order(state: State, command: PlaceOrder, moment: Moment) -> None:
+    if not _is_identifier(command.order) or ordering.find_order(state, command.order) is not None:
+        return
+    if ordering.check_order(state, command) is not None:
+        return
+    basket = ordering.fill_basket(state, command.lines)
+    if isinstance(basket, ordering.Basket):
+        ordering.enter_order(state, command.order, ordering.new_order(command, basket, moment), basket, moment)
+
+
+def _pay_order(state: State, command: PayOrder, moment: Moment) -> None:
+    order = ordering.find_order(state, command.order)
+    if not _is_identifier(command.reference) or order is None or order.status is not Status.PLACED:
+        return
+    if (command.amount_minor, command.currency) != (order.total_minor, keys.currency_of(order.position)):
+        return
+    if moment.now_ms >= order.placed_ms + order.pay_within_ms:
+        ordering.move(state, command.order, order, Status.EXPIRED, moment)
+    elif ordering.money_of_day(state, order) + order.total_minor <= DAY_MINOR_MAX:
+        order.payment, order.paid_ms = command.reference, moment.now_ms
+        ordering.move(state, command.order, order, Status.PAID, moment)
+
+
+def _put_product(state: State, command: PutProduct) -> None:
+    if not (
+        _is_identifier(command.sku)
+        and 0 <= command.price_minor <= PRICE_MINOR_MAX
+        and len(command.picture_url.encode()) <= PICTURE_URL_BYTES_MAX
+        and check_name(command.name) is None
+        and _is_currency(command.currency)
+    ):
+        return
+    product = catalogue.find_product(state, command.sku)
+    if product is None:
+        catalogue.count(state, products=1)
+        product = Product("", "", 0, "", revision=0)
+    elif catalogue.is_same_product(product, command):
+        return
+    product.name, product.picture_url = command.name, command.picture_url
+    product.price_minor, product.currency = command.price_minor, command.currency
+    product.is_withdrawn = False
+    product.revision += 1
+    state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
+
+
+def _adjust_stock(state: State, command: AdjustStock, moment: Moment) -> None:
+    product = catalogue.find_product(state, command.sku)
+    if not _is_identifier(command.reference) or not 0 < abs(command.delta) <= ADJUSTMENT_MAX or product is None:
+        return
+    key = keys.adjustments(command.sku) + command.reference.encode()
+    product.on_hand += command.delta
+    product.received += command.delta
+    if state.get(key) is None and product.on_hand >= 0 and product.received <= RECEIVED_MAX:
+        state.put(key, records.encode(Adjustment(command.delta, product.on_hand, moment.now_ms)))
+        state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
+
+
+def _register_customer(state: State, command: RegisterCustomer, moment: Moment) -> None:
+    if not _is_identifier(command.customer) or check_name(command.name) is not None:
+        return
+    key, name_key = keys.CUSTOMER + command.customer.encode(), keys.NAME + command.name.encode()
+    if state.get(key) is None and state.get(name_key) is None:
+        state.put(key, records.encode(Customer(command.name, moment.now_ms)))
+        state.put(name_key, command.customer.encode())
+        catalogue.count(state, customers=1)

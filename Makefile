@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes: their modules are compiled once, not by each.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill clean
+.PHONY: help env demo test lint unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill lowest clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -78,6 +78,9 @@ map: env  ## the tables of docs/ARCHITECTURE.md and docs/METRICS.md that are mad
 
 drill: env  ## a shop under load is saved, destroyed, restored to a moment, and compared to the cent: a minute
 	$(BIN)/python -m tests.backup.drill
+
+lowest: env  ## the built wheel, outside the checkout, at the lowest allowed dependency versions: demo, CLI, TLS, web
+	$(BIN)/python -m tests.lowest
 
 clean:  ## remove the environment and what tools left behind
 	rm -rf .venv .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

@@ -1,0 +1,1 @@
+"""Checks that the built wheel works with the lowest dependency versions that pyproject.toml allows."""

@@ -6,6 +6,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -49,6 +50,7 @@ class Child:
                 env={**os.environ, **(environment or {})},
             )
         self._name = Path(command[0]).name
+        self._unread = bytearray()
 
     @property
     def pid(self) -> int:
@@ -88,6 +90,25 @@ class Child:
                 for line in complete:
                     yield bytes(line)
 
+    async def read_line(self, timeout_s: float) -> bytes:
+        """Return the next line of its stdout. Do not mix this with ``lines``.
+
+        Raises:
+            ChildFailed: The process ended, or wrote no line in time.
+        """
+        assert self._process.stdout is not None
+        with trio.move_on_after(timeout_s):
+            while b"\n" not in self._unread:
+                await trio.lowlevel.wait_readable(self._process.stdout)
+                chunk = os.read(self._process.stdout.fileno(), 2**16)
+                if not chunk:  # The process closed its stdout and is about to end.
+                    self.check_running()
+                    await trio.sleep(0.01)
+                self._unread += chunk
+            line, _, self._unread = self._unread.partition(b"\n")
+            return bytes(line)
+        raise ChildFailed(f"{self._name} did not answer within {timeout_s:.0f} s")
+
     def kill(self) -> None:
         """SIGKILL, and wait for the end; harmless if it has ended."""
         if self.is_running:
@@ -122,6 +143,17 @@ def cpu_s(pid: int) -> float:
     except psutil.NoSuchProcess:
         return 0.0
     return float(times.user + times.system + times.children_user + times.children_system)
+
+
+def precise_cpu_s(pid: int) -> float:
+    """Return the CPU time of all threads of a process, or 0 if it is gone.
+
+    ``cpu_s`` counts in ticks of 10 ms, which is too coarse for a slice. This reads the process's CPU clock.
+    """
+    try:
+        return time.clock_gettime(~pid << 3 | 2)  # The id that clock_getcpuclockid(3) returns on Linux.
+    except OSError:
+        return 0.0
 
 
 def python_command(module: str, *words: str) -> list[str]:

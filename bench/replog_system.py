@@ -16,6 +16,7 @@ from .child_process import free_ports, python_command, started
 from .errors import ChildFailed
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
+from .load.slices import GeneratorCommand
 from .load.window import During, follow_window
 from .report.machine import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
@@ -75,13 +76,27 @@ class ReplogCluster(Cluster):
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
         """Load from one process with ``plan.connections`` client objects; each finds the leader by itself."""
-        words = ["--work", plan.work, "--batch", str(plan.batch), "--rate-per-s", str(plan.rate_per_s)]
-        command = python_command("bench.load.generator", *plan.words(self.endpoints), *words)
-        environment = {"REPLOG_TLS": str(Path(self.tls.certificate).parent) if self.tls.certificate else ""}
-        with started(command, log_path=self.folder / "load.log", has_pipes=True, environment=environment) as child:
+        command = await self.generator(plan)
+        with started(
+            command.words, log_path=command.log_path, has_pipes=True, environment=command.environment
+        ) as child:
             return await follow_window(
                 child, plan, system=self._system, servers=self.servers, is_client_single_threaded=True, during=during
             )
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        return GeneratorCommand(
+            words=python_command("bench.load.generator", *generator_words(plan, self.endpoints)),
+            log_path=self.folder / "load.log",
+            environment={"REPLOG_TLS": str(Path(self.tls.certificate).parent) if self.tls.certificate else ""},
+            is_single_threaded=True,
+        )
+
+
+def generator_words(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
+    """Return the arguments of ``bench.load.generator``."""
+    own = ["--work", plan.work, "--batch", str(plan.batch), "--rate-per-s", str(plan.rate_per_s)]
+    return [*plan.words(endpoints), *own]
 
 
 async def _is_leading(endpoint: str, tls: replog.TlsOptions) -> bool:

@@ -11,8 +11,10 @@ from pathlib import Path
 
 import attrs
 
+from .errors import BenchError
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
+from .load.slices import GeneratorCommand
 from .load.window import During
 
 
@@ -57,6 +59,13 @@ class Cluster(abc.ABC):
     @abc.abstractmethod
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
         """Put load on it from a process of its own and say what came of it."""
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        """Return the command of a load generator that can run ``plan`` in slices.
+
+        A system with ``needs_fresh_cluster`` does not need one, because ``measure`` runs each of its slices.
+        """
+        raise BenchError(f"{type(self).__name__} has no load generator that runs in slices.")
 
     def kill(self, server: str) -> None:
         """SIGKILL: the process is gone and its sockets close."""

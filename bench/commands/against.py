@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import json
-import shutil
 import statistics
-import sys
-from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,150 +12,126 @@ import trio
 
 import replog
 
-from ..child_process import Child, started
-from ..ending_early import exit_code, keep_found
-from ..errors import BenchError, ChildFailed
-from ..load import side
-from ..progress import Step, progress
+from .. import intervals
+from ..checkout_system import Checkout
+from ..ending_early import exit_code
+from ..interleaving import RAMP_S, Interleaved, measure_interleaved
+from ..intervals import Pair, estimate_ratio, paired
+from ..load.plan import LoadPlan
+from ..report.ratios import print_background, print_ratios
 from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import RunOptions, with_own_defaults
+from ..report.tables import print_facts, print_series
+from ..rounds import Cell
+from ..run_options import Count, RunOptions, with_own_defaults
+from ..stage import Setup
+from ..under_load import described
 
-_CONNECTIONS = 16
-_MODULE = "replog_bench_side"
-_STARTS_S_MAX = 60.0
-_ANSWERS_S_MAX = 30.0
-"""Beyond the window's own time."""
-
-
-@attrs.frozen(kw_only=True)
-class _Load:
-    label: str
-    callers: int
-    connections: int = 1
-    batch: int = 1
-
-
-_LOADS = (
-    _Load(label="one caller", callers=1),
-    _Load(label="256 callers, 16 connections", callers=256, connections=_CONNECTIONS),
-    _Load(label="submit_many of 256", callers=4, batch=256),
+_THIS, _OTHER = "this", "other"
+_LOADS = {
+    "one caller": LoadPlan(outstanding=1, connections=1),
+    "256 callers, 16 connections": LoadPlan(outstanding=256, connections=16),
+    "submit_many of 256": LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256),
+}
+_METRICS = (
+    ("rate_ratio", "throughput", intervals.throughput),
+    ("p50_ratio", "p50 latency", intervals.p50_latency),
+    ("p99_ratio", "p99 latency", intervals.p99_latency),
+    ("server_cpu_ratio", "server CPU/op", intervals.server_cpu),
+    ("client_cpu_ratio", "client CPU/op", intervals.client_cpu),
 )
+"""The JSON key, the name in the table and the metric."""
 
 
 @with_own_defaults
 def against(
     checkout: Path,
     *,
-    options: RunOptions = RunOptions(rounds=25, seconds=0.6),  # noqa: B008 - frozen
+    instances: Count = 10,
+    options: RunOptions = RunOptions(rounds=60, seconds=0.4, warmup=0.5),  # noqa: B008 - frozen
 ) -> int:
-    """Put the same load on this version and on another one, in turns of less than a second.
+    """Compare this version with another checkout, and give a confidence interval for each ratio.
 
-    Both clusters stand side by side all the time, each with the clients of its own version. A machine that is twice as
-    fast in one minute as in the next is so for both; what is compared is each window with its neighbour.
+    Both clusters keep running, each with the clients of its own version. They take turns under load in short slices:
+    --rounds slices of --seconds for each load. Name this checkout itself to see how much noise the machine has.
 
     Parameters
     ----------
     checkout
         Folder of another version of this project: a clone, or a `git worktree`.
+    instances
+        How many times both clusters are started anew. The rounds are divided among the instances.
     """
-    root = checkout.resolve()
-    if not (root / "replog" / "__init__.py").is_file():
-        raise BenchError(f"{checkout} is no checkout of this project: there is no replog in it.")
-    facts: list[dict[str, Any]] = []
-    failures: list[str] = []
+    other = Checkout(_OTHER, checkout)
+    setups = [Setup(Checkout(_THIS, Path(replog.__file__).parent.parent)), Setup(other)]
+    timing = {"seconds": options.seconds, "warmup_s": options.warmup}
+    groups = [
+        [Cell(setup=setup, plan=attrs.evolve(plan, **timing), label=label) for setup in setups]
+        for label, plan in _LOADS.items()
+    ]
+    systems = described(groups[0])
     with options.data_folder() as folder:
-        with progress("against", len(_LOADS)) as step, keep_found(facts, failures):
-            trio.run(_measure, folder, root, options, step, facts)
+        outcome = trio.run(
+            lambda: measure_interleaved("against", groups, options=options, instances=instances, folder=folder)
+        )
+        pairs = _pairs_by_load(outcome)
+        facts = [_fact(label, each) for label, each in pairs.items()]
         with result_file(
             "against",
             results=options.results,
             data=folder,
-            settings=options.settings(checkout=root.name),
+            settings=options.settings(
+                checkout=other.root.name, instances=instances, ramp_s=RAMP_S, confidence=intervals.CONFIDENCE
+            ),
+            series=outcome.series,
             facts=facts,
-            failures=failures,
+            systems={
+                name: about | {"background_cores": outcome.background_cores.get(name)}
+                for name, about in systems.items()
+            },
+            failures=outcome.failures,
         ):
-            print_facts([_shown(fact) for fact in facts], is_json=options.as_json)
-    return exit_code(failures)
+            if options.as_json:
+                print_facts([fact | {"quartiles": _range_text(fact["quartiles"])} for fact in facts], is_json=True)
+            else:
+                _show(outcome, pairs, systems)
+    return exit_code(outcome.failures)
 
 
-async def _measure(folder: Path, other: Path, options: RunOptions, step: Step, facts: list[dict[str, Any]]) -> None:
-    roots = (Path(replog.__file__).parent.parent, other)
-    with ExitStack() as stack:
-        sides = [await _Side.start(stack, folder / name, root) for name, root in zip("ab", roots, strict=True)]
-        for load in _LOADS:
-            step(load.label)
-            if options.warmup:
-                for one in sides:
-                    await one.load(load, options.warmup)
-            pairs = []
-            for number in range(options.rounds):
-                turn = sides if number % 2 else sides[::-1]
-                found = {id(one): await one.load(load, options.seconds) for one in turn}
-                pairs.append([found[id(one)] for one in sides])
-            facts.append({"load": load.label} | _compared(pairs))
+def _pairs_by_load(outcome: Interleaved) -> dict[str, list[Pair]]:
+    slices = {(each.label, each.system): each.rounds for each in outcome.series}
+    pairs = {label: paired(slices.get((label, _THIS), ()), slices.get((label, _OTHER), ())) for label in _LOADS}
+    return {label: each for label, each in pairs.items() if each}
 
 
-def _compared(pairs: Sequence[Sequence[dict[str, float]]]) -> dict[str, Any]:
-    """Medians of both, and of the ratios of neighbours, with the quartiles of the rate's."""
-    ratios = {key: sorted(own[key] / other[key] for own, other in pairs) for key in pairs[0][0]}
-    rates = ratios["puts_per_s"]
-    return {
-        "puts_per_s": statistics.median(own["puts_per_s"] for own, _ in pairs),
-        "other_puts_per_s": statistics.median(other["puts_per_s"] for _, other in pairs),
-        "rate_ratio": statistics.median(rates),
+def _fact(label: str, pairs: Sequence[Pair]) -> dict[str, Any]:
+    rates = sorted(own.per_s / other.per_s for own, other in pairs if other.operations)
+    fact = {
+        "load": label,
+        "puts_per_s": statistics.median(own.per_s for own, _ in pairs),
+        "other_puts_per_s": statistics.median(other.per_s for _, other in pairs),
         "quartiles": [rates[len(rates) // 4], rates[3 * len(rates) // 4]] if len(rates) > 1 else None,
-        "p50_ratio": statistics.median(ratios["p50_ms"]),
-        "server_cpu_ratio": statistics.median(ratios["server_cpu_us"]),
-        "client_cpu_ratio": statistics.median(ratios["client_cpu_us"]),
+        "pairs": len(pairs),
+        "instances": len({own.instance for own, _ in pairs}),
     }
+    for key, _name, metric in _METRICS:
+        fact |= estimate_ratio(pairs, metric).as_json(key)
+    return fact
 
 
-def _shown(fact: dict[str, Any]) -> dict[str, Any]:
-    if fact["quartiles"] is None:
-        return {**fact, "quartiles": "one round says nothing of the range"}
-    low, high = fact["quartiles"]
-    return {**fact, "quartiles": f"{low:.2f}-{high:.2f}"}
+def _range_text(quartiles: Sequence[float] | None) -> str:
+    return "{:.2f}-{:.2f}".format(*quartiles) if quartiles else "one round says nothing of the range"
 
 
-def _script(folder: Path) -> str:
-    """A copy of ``side`` in a new folder: beside the original lie modules of this version."""
-    folder.mkdir()
-    return str(shutil.copy(side.__file__, folder / f"{_MODULE}.py"))
-
-
-class _Side:
-    """One version, at work."""
-
-    def __init__(self, child: Child) -> None:
-        self._child = child
-        self._lines: AsyncIterator[bytes] = child.lines()
-
-    @classmethod
-    async def start(cls, stack: ExitStack, folder: Path, root: Path) -> _Side:
-        """Its processes end with ``stack``. Raises ``ChildFailed``."""
-        command = [sys.executable, _script(folder), str(folder / "data"), str(_CONNECTIONS)]
-        # "Safe path": the folder that this runs in, which has a replog, too, is not looked at.
-        environment = {"PYTHONPATH": f"{root}:{folder}", "PYTHONSAFEPATH": "1"}
-        log_path = folder / "side.log"
-        one = cls(stack.enter_context(started(command, log_path=log_path, has_pipes=True, environment=environment)))
-        found = await one._answer(_STARTS_S_MAX)
-        if Path(found["replog"]).parent != root:
-            raise ChildFailed(f"{root}: another replog was imported, the one in {found['replog']}")
-        return one
-
-    async def load(self, load: _Load, seconds: float) -> dict[str, float]:
-        """What it says of itself; see ``side.Side.load``."""
-        asked = {"callers": load.callers, "connections": load.connections, "batch": load.batch, "seconds": seconds}
-        self._child.say(json.dumps(asked))
-        return await self._answer(seconds + _ANSWERS_S_MAX)
-
-    async def _answer(self, timeout_s: float) -> dict[str, Any]:
-        with trio.move_on_after(timeout_s):
-            async for line in self._lines:
-                answer: dict[str, Any] = json.loads(line)
-                return answer
-            while self._child.is_running:  # noqa: ASYNC110 - it has closed its stdout, and is about to end
-                await trio.sleep(0.01)
-        self._child.check_running()
-        raise ChildFailed(f"no answer within {timeout_s:.0f} s")
+def _show(outcome: Interleaved, pairs: dict[str, list[Pair]], systems: dict[str, dict[str, str]]) -> None:
+    columns = [("LOAD", lambda each: each.label), ("SYSTEM", lambda each: each.system)]
+    print_series(outcome.series, columns, is_json=False)
+    print_background(outcome.background_cores)
+    print()
+    print_ratios(
+        f"this ({systems[_THIS]['version']}) divided by other ({systems[_OTHER]['version']})",
+        ["LOAD"],
+        [
+            ([label], {name: estimate_ratio(each, metric) for _key, name, metric in _METRICS})
+            for label, each in pairs.items()
+        ],
+    )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -12,19 +11,23 @@ import trio
 
 from replog.cli_kit import new_table, note, print_json, print_table
 
+from .. import intervals
 from ..ending_early import INTERRUPTED, exit_code
 from ..gaps import Strike, gap_rows, strike_in_rounds
+from ..interleaving import RAMP_S, Interleaved, measure_interleaved
 from ..interpreter import this_build
+from ..intervals import estimate_ratio, paired
 from ..load.measurement import Series
 from ..load.plan import LoadPlan
 from ..peers.catalogue import ALL_PEERS, contestants
 from ..peers.pysyncobj import PySyncObj
 from ..progress import progress
 from ..replog_system import OURS, Replog
+from ..report.ratios import RatioRow, print_background, print_ratios
 from ..report.result_file import finite, result_file
 from ..report.tables import milliseconds, number, series_table
-from ..rounds import Cell, Outcome, measure_rounds
-from ..run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes
+from ..rounds import Cell
+from ..run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
 from ..stage import Setup
 from ..systems import System
 from ..under_load import described
@@ -32,8 +35,18 @@ from ..under_load import described
 _PEER_CONNECTIONS = 16
 _GAP_CLIENTS = 64
 _GAP_SECONDS = 4.0
+_METRICS = (
+    ("ours_ops_ratio", "throughput", intervals.throughput),
+    ("ours_p50_ratio", "p50 latency", intervals.p50_latency),
+    ("ours_p99_ratio", "p99 latency", intervals.p99_latency),
+    ("ours_cpu_ratio", "CPU/op", intervals.total_cpu),
+)
+"""The JSON key, the name in the table and the metric."""
+
+COMPARE_OPTIONS = RunOptions(rounds=24, seconds=0.4, warmup=0.5)
 
 
+@with_own_defaults
 def compare(
     *,
     peers: Names = ALL_PEERS,
@@ -42,9 +55,13 @@ def compare(
     value_bytes: ValueBytes = 175,
     replicas: Count = 3,
     kills: CountOrNone = 3,
-    options: RunOptions = RunOptions(),  # noqa: B008 - frozen
+    instances: Count = 6,
+    options: RunOptions = COMPARE_OPTIONS,
 ) -> int:
-    """Measure puts on replog and its peers in turns, round by round, and kill each one's leader.
+    """Measure puts on replog and its peers in interleaved slices, and kill each one's leader.
+
+    All clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each ratio has a
+    confidence interval.
 
     Everybody runs as shipped, on the same disk, loaded by a client of its own kind over 16 connections: etcd, NATS
     JetStream and RabbitMQ's quorum queues by their Go clients, at their leader; ZooKeeper by its asynchronous C client,
@@ -67,14 +84,23 @@ def compare(
         Size of each cluster.
     kills
         How often each leader is killed to measure the gap; 0 leaves that out.
+    instances
+        How many times all clusters are started anew. The rounds are divided among the instances.
     """
     there = contestants(peers)
     for name, reason in there.missing.items():
         note(f"missing: {name}: {reason}")
     base = LoadPlan(value_bytes=value_bytes, seconds=options.seconds, warmup_s=options.warmup)
     cells = [cell for system in there.present for cell in _cells(system, base, clients, connections, replicas)]
+    groups = [[cell for cell in cells if cell.plan.outstanding == count] for count in clients]
     with options.data_folder() as folder:
-        outcome = trio.run(lambda: measure_rounds("compare", cells, rounds=options.rounds, folder=folder))
+        outcome = trio.run(
+            lambda: measure_interleaved("compare", groups, options=options, instances=instances, folder=folder)
+        )
+        systems = {
+            name: about | {"background_cores": outcome.background_cores.get(name)}
+            for name, about in described(cells).items()
+        }
         rest = 0 if INTERRUPTED in outcome.failures else kills
         strikes, failures = trio.run(_kill_leaders, there.present, base, folder, rest)
         failures = [*outcome.failures, *failures]
@@ -82,14 +108,23 @@ def compare(
             "compare",
             results=options.results,
             data=folder,
-            settings=options.settings(value_bytes=value_bytes, replicas=replicas, kills=kills, missing=there.missing),
+            settings=options.settings(
+                value_bytes=value_bytes,
+                replicas=replicas,
+                kills=kills,
+                missing=there.missing,
+                instances=instances,
+                ramp_s=RAMP_S,
+                confidence=intervals.CONFIDENCE,
+            ),
             series=outcome.series,
             facts=[each.as_json() for each in strikes],
-            systems=described(cells),
+            systems=systems,
+            ratios=[_stored_ratios(ours, theirs) for ours, theirs in _comparisons(outcome.series)],
             failures=failures,
         ):
             if options.as_json:
-                _print_lines(outcome, strikes, described(cells), there.missing)
+                _print_lines(outcome, strikes, systems, there.missing)
             else:
                 _show(outcome, strikes, there.present, there.missing)
     return exit_code(failures)
@@ -123,7 +158,7 @@ async def _kill_leaders(
 
 
 def _print_lines(
-    outcome: Outcome, strikes: list[Strike], systems: dict[str, dict[str, str]], missing: dict[str, str]
+    outcome: Interleaved, strikes: list[Strike], systems: dict[str, dict[str, Any]], missing: dict[str, str]
 ) -> None:
     gaps = _gaps(strikes)
     for each in outcome.series:
@@ -155,14 +190,15 @@ def _gaps(strikes: list[Strike]) -> dict[str, _Gap]:
     return {row["system"]: _Gap(row["gap_ms"], 2 * row["not_over"] < row["strikes"]) for row in gap_rows(strikes)}
 
 
-def _show(outcome: Outcome, strikes: list[Strike], systems: Sequence[System], missing: dict[str, str]) -> None:
+def _show(outcome: Interleaved, strikes: list[Strike], systems: Sequence[System], missing: dict[str, str]) -> None:
     gaps = _gaps(strikes)
     _print_systems(systems, gaps, missing)
     print()
     print_table(series_table(sorted(outcome.series, key=_order), _COLUMNS))
-    if any(each.system != Replog.name for each in outcome.series):
+    print_background(outcome.background_cores)
+    if rows := [_ratio_row(ours, theirs) for ours, theirs in _comparisons(outcome.series)]:
         print()
-        _print_ratios(outcome.series)
+        print_ratios("replog divided by its peers", ("CLIENTS", "OURS", "AGAINST"), rows)
 
 
 _COLUMNS = [
@@ -199,28 +235,26 @@ def _ratios(series: Series, everybody: Sequence[Series]) -> dict[str, Any]:
     if not rows:
         return {}
     ours = max(rows, key=lambda each: each.plan.connections)
-    return {
-        "ours_connections": ours.plan.connections,
-        "ours_ops_ratio": round(ours.per_s / series.per_s, 2) if series.per_s else None,
-        "ours_p50_ratio": _share(ours, series, 50),
-        "ours_p99_ratio": _share(ours, series, 99),
-        "ours_cpu_ratio": round(ours.cpu_us_per_op / series.cpu_us_per_op, 2) if series.cpu_us_per_op else None,
-    }
+    return _ratio_fields(ours, series)
 
 
-def _share(ours: Series, theirs: Series, percent: float) -> float:
-    return round(ours.latencies.percentile_ms(percent) / theirs.latencies.percentile_ms(percent), 2)
+def _ratio_fields(ours: Series, theirs: Series) -> dict[str, Any]:
+    pairs = paired(ours.rounds, theirs.rounds)
+    fields: dict[str, Any] = {"ours_connections": ours.plan.connections, "pairs": len(pairs)}
+    for key, _name, metric in _METRICS:
+        fields |= estimate_ratio(pairs, metric).as_json(key)
+    return fields
 
 
-def _print_ratios(everybody: Sequence[Series]) -> None:
-    """A row for each of ours beside each peer, since 1 and 16 connections are different promises."""
-    headings = ("CLIENTS", "OURS", "AGAINST", "OPS/S", "P50", "P99", "CPU/OP")
-    table = new_table(*headings, right=["CLIENTS", *headings[3:]], title="replog against its peers (1x: the same)")
-    for theirs in sorted((each for each in everybody if each.system != Replog.name), key=_order):
-        for ours in everybody:
-            if _is_pair(ours, theirs):
-                table.add_row(*_ratio_row(ours, theirs))
-    print_table(table)
+def _stored_ratios(ours: Series, theirs: Series) -> dict[str, Any]:
+    names = {"clients": theirs.plan.outstanding, "ours": ours.system, "system": theirs.system}
+    return names | _ratio_fields(ours, theirs)
+
+
+def _comparisons(everybody: Sequence[Series]) -> list[tuple[Series, Series]]:
+    """Pair each row of ours with each peer, since 1 and 16 connections are different loads."""
+    peers = sorted((each for each in everybody if each.system != Replog.name), key=_order)
+    return [(ours, theirs) for theirs in peers for ours in everybody if _is_pair(ours, theirs)]
 
 
 def _is_pair(ours: Series, theirs: Series) -> bool:
@@ -230,17 +264,12 @@ def _is_pair(ours: Series, theirs: Series) -> bool:
     return theirs.system not in OURS or ours.plan.connections == theirs.plan.connections
 
 
-def _ratio_row(ours: Series, theirs: Series) -> list[str]:
+def _ratio_row(ours: Series, theirs: Series) -> RatioRow:
     connections = ours.plan.connections
-    return [
+    names = [
         number(theirs.plan.outstanding),
         f"{ours.system}, {connections} {'connection' if connections == 1 else 'connections'}",
         theirs.system,
-        _times(ours.per_s, theirs.per_s),
-        *(_times(ours.latencies.percentile_ms(p), theirs.latencies.percentile_ms(p)) for p in (50, 99)),
-        _times(ours.cpu_us_per_op, theirs.cpu_us_per_op),
     ]
-
-
-def _times(ours: float, theirs: float) -> str:
-    return f"{ours / theirs:.2f}x" if theirs and math.isfinite(ours / theirs) else "-"
+    pairs = paired(ours.rounds, theirs.rounds)
+    return names, {name: estimate_ratio(pairs, metric) for _key, name, metric in _METRICS}

@@ -83,10 +83,18 @@ class AnswerLog:
 
     def close(self, now: float) -> None:
         """End the measured window and report."""
+        self.end(now)
+        self.report()
+
+    def end(self, now: float) -> None:
+        """End the measured window."""
         self._is_open = False
         self._ended = now
         self._errors += self._backlog()
         emit({"event": "ended"})
+
+    def report(self) -> None:
+        """Print the result of the window that has ended."""
         emit({"event": "result", **self._result()})
 
     def _result(self) -> dict[str, Any]:

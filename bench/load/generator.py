@@ -2,7 +2,7 @@
 
     python -m bench.load.generator --endpoints HOST:PORT,... --outstanding 256 --connections 16 --seconds 6 ...
 
-Speaks the protocol of all load generators (``window``).
+Speaks the protocol of all load generators (``window``), and with ``--slices`` that of ``slices``.
 """
 
 from __future__ import annotations
@@ -10,14 +10,16 @@ from __future__ import annotations
 import argparse
 import gc
 import os
+import sys
 import time
 from contextlib import AsyncExitStack
 
+import attrs
 import trio
 
 import replog
 
-from .answer_log import AnswerLog
+from .answer_log import AnswerLog, emit
 from .pacer import Pacer
 from .plan import WORKS, LoadPlan
 from .work import Call, caller, prepare
@@ -61,6 +63,57 @@ async def _call_again_and_again(call: Call, log: AnswerLog) -> None:
             log.answered(started, clock())
 
 
+async def run_slices(endpoints: list[str], plan: LoadPlan) -> None:
+    """Connect, prepare, and run one slice of a closed loop for each line on stdin."""
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(plan.connections)]
+        await prepare(clients[0], plan)
+        calls = [caller(clients[number % len(clients)], plan, number) for number in range(plan.outstanding)]
+        gc.freeze()
+        emit({"event": "ready"})
+        while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
+            ramp_s, seconds = map(float, line.split())
+            operations = await _Slice(attrs.evolve(plan, warmup_s=ramp_s, seconds=seconds)).run(calls)
+            emit({"event": "ready", "operations": operations})
+
+
+class _Slice:
+    """One slice of a closed loop."""
+
+    def __init__(self, plan: LoadPlan) -> None:
+        self._plan = plan
+        self._operations_per_answer = plan.batch if plan.work == "submit_many" else 1
+        self._log = AnswerLog(plan, operations_per_answer=self._operations_per_answer)
+        self._is_running = True
+        self._answers = 0
+
+    async def run(self, calls: list[Call]) -> int:
+        """Ramp up, measure, drain and report. Return the number of operations in all of these phases."""
+        async with trio.open_nursery() as nursery:
+            for call in calls:
+                nursery.start_soon(self._repeat, call)
+            await trio.sleep(self._plan.warmup_s)
+            self._log.open(time.perf_counter())
+            await trio.sleep(self._plan.seconds)
+            self._log.end(time.perf_counter())
+            self._is_running = False
+        self._log.report()
+        return self._answers * self._operations_per_answer
+
+    async def _repeat(self, call: Call) -> None:
+        clock, log = time.perf_counter, self._log
+        while self._is_running:
+            started = clock()
+            try:
+                await call()
+            except replog.ReplogError:
+                log.failed()
+                await trio.sleep(_FAILURE_PAUSE_S)
+            else:
+                log.answered(started, clock())
+                self._answers += 1
+
+
 def _start_open_loop(nursery: trio.Nursery, calls: list[Call], plan: LoadPlan, log: AnswerLog) -> None:
     pacer = Pacer(plan.rate_per_s)
     log.count_backlog(lambda: pacer.backlog_count)
@@ -82,7 +135,7 @@ async def _call_when_due(call: Call, pacer: Pacer, log: AnswerLog) -> None:
             log.answered(due, clock())
 
 
-def _read_command_line() -> tuple[list[str], LoadPlan]:
+def _read_command_line() -> tuple[list[str], LoadPlan, bool]:
     parser = argparse.ArgumentParser(prog="python -m bench.load.generator", description=__doc__)
     parser.add_argument("--endpoints", required=True)
     for name in ("outstanding", "connections", "value-bytes", "keys", "batch"):
@@ -91,10 +144,17 @@ def _read_command_line() -> tuple[list[str], LoadPlan]:
         parser.add_argument(f"--{name}", type=float, default=0.0)
     parser.add_argument("--work", choices=WORKS, default="put")
     parser.add_argument("--timeline", dest="has_timeline", action="store_true")
+    parser.add_argument("--slices", action="store_true")
     words = vars(parser.parse_args())
     endpoints: str = words.pop("endpoints")
-    return endpoints.split(","), LoadPlan(**words)
+    is_sliced: bool = words.pop("slices")
+    return endpoints.split(","), LoadPlan(**words), is_sliced
+
+
+def _main() -> None:
+    endpoints, plan, is_sliced = _read_command_line()
+    trio.run(run_slices if is_sliced else run_load, endpoints, plan)
 
 
 if __name__ == "__main__":
-    trio.run(run_load, *_read_command_line())
+    _main()

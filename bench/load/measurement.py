@@ -31,6 +31,7 @@ class Measurement:
     answers_per_10_ms: answers in each 10 ms, if they were asked for.
     gaps: with them, the longest times in which no caller was answered: how long, and when it began, in seconds.
     is_client_single_threaded: whether one core is all the client can use.
+    instance, round: for an interleaved slice, the numbers of its cluster instance and of its round, from 0.
     """
 
     system: str
@@ -46,6 +47,8 @@ class Measurement:
     answers_per_10_ms: tuple[int, ...] = ()
     gaps: tuple[tuple[float, float], ...] = ()
     is_client_single_threaded: bool = False
+    instance: int = 0
+    round: int = 0
 
     @property
     def per_s(self) -> float:
@@ -117,17 +120,22 @@ class Series:
 
     @property
     def cpu_us_per_op(self) -> float:
-        return statistics.median(each.cpu_us_per_op for each in self.rounds)
+        return statistics.median(each.cpu_us_per_op for each in self._answered)
 
     @property
     def client_cpu_us_per_op(self) -> float:
-        return statistics.median(each.client_cpu_us_per_op for each in self.rounds)
+        return statistics.median(each.client_cpu_us_per_op for each in self._answered)
 
     def server_cpu_us_per_op(self) -> list[float]:
         """CPU of each server for one operation, the busiest first."""
         names = self.rounds[0].server_cpu_s
-        medians = [statistics.median(each.server_cpu_us_per_op(name) for each in self.rounds) for name in names]
+        medians = [statistics.median(each.server_cpu_us_per_op(name) for each in self._answered) for name in names]
         return sorted(medians, reverse=True)
+
+    @property
+    def _answered(self) -> Sequence[Measurement]:
+        """Return the rounds that have a CPU time per operation. A stall can leave a slice without operations."""
+        return [each for each in self.rounds if each.operations] or self.rounds
 
     @cached_property
     def latencies(self) -> Latencies:

@@ -12,6 +12,7 @@ from ..child_process import started
 from ..errors import ChildFailed
 from ..load.measurement import Measurement
 from ..load.plan import LoadPlan
+from ..load.slices import GeneratorCommand
 from ..load.window import During, follow_window
 
 INSTALLER = Path(__file__).parent / "install.sh"
@@ -63,6 +64,15 @@ async def prepare_with(generator: str, endpoints: Sequence[str], folder: Path, *
     raise ChildFailed(f"{generator} could not prepare the servers within {PREPARED_S_MAX:.0f} s: {''.join(said)}")
 
 
+def generator_command(generator: str, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
+    """Return the command that runs ``plan`` with a generator that ``install.sh`` built."""
+    return GeneratorCommand(
+        words=[str(built_path(generator)), *plan.words(endpoints)],
+        log_path=folder / "load.log",
+        advice="If the load generator does not know --slices, run bench/peers/install.sh to rebuild it.",
+    )
+
+
 async def measure_with(
     generator: str,
     plan: LoadPlan,
@@ -74,6 +84,6 @@ async def measure_with(
     during: During | None,
 ) -> Measurement:
     """Run a generator once and follow its window."""
-    command = [str(built_path(generator)), *plan.words(endpoints)]
-    with started(command, log_path=folder / "load.log", has_pipes=True) as child:
+    command = generator_command(generator, plan, endpoints, folder)
+    with started(command.words, log_path=command.log_path, has_pipes=True) as child:
         return await follow_window(child, plan, system=system, servers=servers, during=during)

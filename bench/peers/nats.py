@@ -20,9 +20,10 @@ from ..child_process import Child, free_ports, started
 from ..errors import ChildFailed
 from ..load.measurement import Measurement
 from ..load.plan import LoadPlan
+from ..load.slices import GeneratorCommand
 from ..load.window import During
 from ..systems import Cluster, Host, System
-from .generators import built_path, measure_with, missing_parts, prepare_with, program_version
+from .generators import built_path, generator_command, measure_with, missing_parts, prepare_with, program_version
 
 _GENERATOR = "nats_load"
 _START_S_MAX = 30.0
@@ -75,6 +76,11 @@ class NatsCluster(Cluster):
         return await measure_with(
             _GENERATOR, plan, endpoints, self.servers, system=self._system, folder=self._folder, during=during
         )
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        leader = await self.leader()
+        endpoints = [member.address for member in self._members if member.name == leader]
+        return generator_command(_GENERATOR, plan, endpoints, self._folder)
 
 
 class Nats(System):

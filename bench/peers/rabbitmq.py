@@ -16,9 +16,10 @@ from ..child_process import Child, free_ports, started
 from ..errors import ChildFailed
 from ..load.measurement import Measurement
 from ..load.plan import LoadPlan
+from ..load.slices import GeneratorCommand
 from ..load.window import During
 from ..systems import LOOPBACK, Cluster, Host, System
-from .generators import measure_with, missing_parts, package_version, prepare_with
+from .generators import generator_command, measure_with, missing_parts, package_version, prepare_with
 
 _GENERATOR = "rabbitmq_load"
 _SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
@@ -108,6 +109,11 @@ class RabbitCluster(Cluster):
         return await measure_with(
             _GENERATOR, plan, endpoints, self.servers, system="rabbitmq", folder=self._folder, during=during
         )
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        leader = await self.leader()
+        endpoints = [member.address for member in self._members if member.name == leader]
+        return generator_command(_GENERATOR, plan, endpoints, self._folder)
 
 
 class RabbitMQ(System):

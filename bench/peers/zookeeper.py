@@ -15,9 +15,10 @@ from ..child_process import Child, free_ports, started
 from ..errors import ChildFailed
 from ..load.measurement import Measurement
 from ..load.plan import LoadPlan
+from ..load.slices import GeneratorCommand
 from ..load.window import During
 from ..systems import Cluster, Host, System
-from .generators import measure_with, missing_parts, package_version
+from .generators import generator_command, measure_with, missing_parts, package_version
 
 _GENERATOR = "zookeeper_load"
 _JAR = Path("/usr/share/java/zookeeper.jar")
@@ -77,6 +78,10 @@ class ZooKeeperCluster(Cluster):
         return await measure_with(
             _GENERATOR, plan, endpoints, self.servers, system="zookeeper", folder=self._folder, during=during
         )
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        endpoints = [f"{member.address}:{member.port}" for member in self._members]
+        return generator_command(_GENERATOR, plan, endpoints, self._folder)
 
 
 class ZooKeeper(System):

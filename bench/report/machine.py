@@ -75,11 +75,11 @@ def _file_system(folder: Path) -> str:
     return max(above, key=lambda words: len(words[1]))[2] if above else "unknown"
 
 
-def git_commit() -> str:
-    """Of this tree; says so where something was changed since."""
+def git_commit(root: Path = _ROOT) -> str:
+    """Return the commit of a checkout, by default this one, marked as dirty if it has changes."""
     command = ["git", "describe", "--always", "--dirty", "--abbrev=12"]
     try:
-        done = subprocess.run(command, cwd=_ROOT, capture_output=True, text=True, check=False)
+        done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
     except FileNotFoundError:
         return "unknown"
     return done.stdout.strip() or "unknown"

@@ -39,7 +39,8 @@ def result_file(
     failures: Sequence[str],
     series: Sequence[Series] = (),
     facts: Sequence[dict[str, Any]] = (),
-    systems: dict[str, dict[str, str]] | None = None,
+    systems: dict[str, dict[str, Any]] | None = None,
+    ratios: Sequence[dict[str, Any]] = (),
 ) -> Iterator[None]:
     """Write one result file; inside, the figures are shown, and then it is said where the file is.
 
@@ -54,6 +55,7 @@ def result_file(
     series: measured windows, summed up and each for itself.
     facts: rows of measurements that are no load windows (a commit's cost, a recovery's time).
     systems: version and durability of each system.
+    ratios: ratios between the series, with their confidence intervals.
     failures: a sentence for each window that gave no result; whoever has none to give has not asked ``keep_found``.
     """
     path = results / f"{datetime.now(UTC):%Y%m%dT%H%M%S}-{command}.json"
@@ -71,6 +73,7 @@ def result_file(
             "summaries": [each.summary() | {"work": each.plan.work, "label": each.label} for each in series],
             "rounds": [one.as_json() | {"label": each.label} for each in series for one in each.rounds],
             "facts": list(facts),
+            "ratios": list(ratios),
             "failures": list(failures),
         }
         _write_whole(path, json.dumps(finite(content), indent=1, default=str) + "\n")

@@ -2,6 +2,7 @@
  *
  * Speaks the protocol of all load generators here (bench/generator.py): options on the command line, JSON lines on
  * stdout: "began" when the measured window opens, "ended" when it closes, and one "result".
+ * With --slices it runs one window for each line on stdin (bench/load/slices.py).
  * Each operation's completion starts the next one, so no thread ever waits for an answer: this is the client's best.
  */
 #include <getopt.h>
@@ -24,8 +25,8 @@ static struct {
     const char *endpoints;
     int connections, outstanding, value_bytes, keys;
     double warmup_s, seconds, deadline_s;
-    int is_timeline;
-} plan = {"", 16, 256, 175, 1000, 1.0, 6.0, 5.0, 0};
+    int is_timeline, is_sliced;
+} plan = {"", 16, 256, 175, 1000, 1.0, 6.0, 5.0, 0, 0};
 
 static struct {
     atomic_int is_open;
@@ -50,6 +51,15 @@ typedef struct {
 } caller_t;
 
 static char *value;
+
+/* Between two slices, callers are parked here instead of starting their next operation. */
+static struct {
+    atomic_int is_paused, count;
+    caller_t **callers;
+    pthread_mutex_t lock;
+} parking = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
+static atomic_llong all_acks; /* includes the ramp-up and the drain of a slice */
 
 static int64_t now_ns(void) {
     struct timespec at;
@@ -95,6 +105,7 @@ static void note_gap(int64_t at_ns) {
 
 static void acknowledged(int64_t started_ns) {
     int64_t ended_ns = now_ns();
+    atomic_fetch_add(&all_acks, 1);
     if (!atomic_load(&window.is_open)) return;
     atomic_fetch_add(&window.acks, 1);
     atomic_fetch_add(&window.latencies[bucket_of((ended_ns - started_ns) / 1000)], 1);
@@ -119,7 +130,18 @@ static void completed(int code, const struct Stat *stat, const void *data) {
     start_operation(caller);
 }
 
+/* Parks the caller if the load is paused, and returns whether it did. */
+static int park(caller_t *caller) {
+    if (!atomic_load(&parking.is_paused)) return 0;
+    pthread_mutex_lock(&parking.lock);
+    int is_paused = atomic_load(&parking.is_paused);
+    if (is_paused) parking.callers[atomic_fetch_add(&parking.count, 1)] = caller;
+    pthread_mutex_unlock(&parking.lock);
+    return is_paused;
+}
+
 static void start_operation(caller_t *caller) {
+    if (park(caller)) return;
     char path[64];
     snprintf(path, sizeof path, PARENT "/key-%06d", rand_r(&caller->seed) % plan.keys);
     caller->started_ns = now_ns();
@@ -194,7 +216,7 @@ static void read_plan(int count, char **words) {
     static const struct option options[] = {
         {"endpoints", 1, 0, 'e'}, {"connections", 1, 0, 'c'}, {"outstanding", 1, 0, 'o'}, {"value-bytes", 1, 0, 'v'},
         {"keys", 1, 0, 'k'},      {"warmup-s", 1, 0, 'w'},    {"seconds", 1, 0, 's'},     {"deadline-s", 1, 0, 'd'},
-        {"timeline", 0, 0, 't'},  {0, 0, 0, 0},
+        {"timeline", 0, 0, 't'},  {"slices", 0, 0, 'l'},      {0, 0, 0, 0},
     };
     for (int option; (option = getopt_long(count, words, "", options, NULL)) != -1;) switch (option) {
             case 'e': plan.endpoints = optarg; break;
@@ -206,6 +228,7 @@ static void read_plan(int count, char **words) {
             case 's': plan.seconds = atof(optarg); break;
             case 'd': plan.deadline_s = atof(optarg); break; /* the client's session decides; accepted for uniformity */
             case 't': plan.is_timeline = 1; break;
+            case 'l': plan.is_sliced = 1; break;
             default: exit(2);
         }
 }
@@ -213,6 +236,7 @@ static void read_plan(int count, char **words) {
 static double measure(void) {
     sleep_s(plan.warmup_s);
     window.timeline_length = (int64_t)(plan.seconds * 1e9) / TIMELINE_STEP_NS + 1;
+    free(window.timeline);
     window.timeline = calloc((size_t)window.timeline_length, sizeof *window.timeline);
     window.began_ns = now_ns();
     atomic_store(&window.is_open, 1);
@@ -220,6 +244,7 @@ static double measure(void) {
     fflush(stdout);
     sleep_s(plan.seconds);
     atomic_store(&window.is_open, 0);
+    atomic_store(&parking.is_paused, 1);
     int64_t length_ns = now_ns() - window.began_ns;
     puts("{\"event\": \"ended\"}");
     fflush(stdout);
@@ -250,6 +275,25 @@ static void print_result(double seconds) {
     fflush(stdout);
 }
 
+static void run_slices(void) {
+    for (;;) {
+        int64_t deadline_ns = now_ns() + (int64_t)(plan.deadline_s * 1e9);
+        while (atomic_load(&parking.count) < plan.outstanding && now_ns() < deadline_ns) usleep(1000);
+        printf("{\"event\": \"ready\", \"operations\": %lld}\n", atomic_exchange(&all_acks, 0));
+        fflush(stdout);
+        if (scanf("%lf %lf", &plan.warmup_s, &plan.seconds) != 2) return;
+        window.acks = window.errors = window.last_ack_ns = 0;
+        window.longest_ns = window.longest_from_ns = 0;
+        for (int i = 0; i < BUCKET_COUNT; i++) window.latencies[i] = 0;
+        pthread_mutex_lock(&parking.lock);
+        atomic_store(&parking.is_paused, 0);
+        int count = atomic_exchange(&parking.count, 0);
+        pthread_mutex_unlock(&parking.lock);
+        for (int i = 0; i < count; i++) start_operation(parking.callers[i]);
+        print_result(measure());
+    }
+}
+
 int main(int count, char **words) {
     read_plan(count, words);
     value = malloc((size_t)plan.value_bytes);
@@ -257,11 +301,14 @@ int main(int count, char **words) {
     connection_t *connections = connect_all();
     create_keys(connections[0].handle);
     caller_t *callers = calloc((size_t)plan.outstanding, sizeof *callers);
+    parking.callers = calloc((size_t)plan.outstanding, sizeof *parking.callers);
+    atomic_store(&parking.is_paused, plan.is_sliced);
     for (int i = 0; i < plan.outstanding; i++) {
         callers[i].connection = &connections[i % plan.connections];
         callers[i].seed = (unsigned)i + 1;
         start_operation(&callers[i]);
     }
-    print_result(measure());
+    if (plan.is_sliced) run_slices();
+    else print_result(measure());
     _exit(0); /* closing sessions would only wait for operations nobody counts */
 }

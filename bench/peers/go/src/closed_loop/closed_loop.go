@@ -3,6 +3,7 @@
 //
 // It speaks the protocol of all load generators here (bench/load/window.py): options on the command line, JSON lines
 // on stdout: "began" when the measured window opens, "ended" when it closes, and one "result".
+// With -slices it runs one window for each line on stdin (bench/load/slices.py).
 package closed_loop
 
 import (
@@ -66,12 +67,62 @@ type Window struct {
 	gapLock     sync.Mutex
 	latencies   histogram
 	timeline    []int64
+	allAcks     int64 // includes the ramp-up and the drain of a slice
+	isPaused    int32
+	parkLock    sync.Mutex
+	parked      []func()
+}
+
+// NewWindow returns a closed window. With -slices, callers are parked until the first slice.
+func NewWindow(p Plan) *Window {
+	w := &Window{}
+	if p.IsSliced {
+		w.isPaused = 1
+	}
+	return w
+}
+
+// IsPaused reports whether a caller must call Park instead of starting its next operation.
+func (w *Window) IsPaused() bool { return atomic.LoadInt32(&w.isPaused) == 1 }
+
+// Park holds a caller back. The next slice calls resume on another goroutine.
+func (w *Window) Park(resume func()) {
+	w.parkLock.Lock()
+	defer w.parkLock.Unlock()
+	if w.IsPaused() {
+		w.parked = append(w.parked, resume)
+	} else {
+		go resume()
+	}
+}
+
+func (w *Window) release() {
+	w.parkLock.Lock()
+	defer w.parkLock.Unlock()
+	atomic.StoreInt32(&w.isPaused, 0)
+	for _, resume := range w.parked {
+		go resume()
+	}
+	w.parked = nil
+}
+
+// drain waits until every caller is parked, but no longer than an operation may take.
+func (w *Window) drain(p Plan) {
+	for began := time.Now(); time.Since(began) < p.Deadline; time.Sleep(time.Millisecond) {
+		w.parkLock.Lock()
+		count := len(w.parked)
+		w.parkLock.Unlock()
+		if count >= p.Outstanding {
+			return
+		}
+	}
 }
 
 const timelineStep = 10 * time.Millisecond
 
 // Acknowledged records an operation that was begun at started and answered at ended.
 func (w *Window) Acknowledged(started, ended time.Time) {
+	atomic.AddInt64(&w.allAcks, 1)
 	if atomic.LoadInt32(&w.isOpen) == 0 {
 		return
 	}
@@ -117,6 +168,7 @@ type Plan struct {
 	IsTimeline  bool
 	Replicas    int
 	IsPrepare   bool
+	IsSliced    bool
 }
 
 // FailurePause is how long a caller waits after a failure before it calls again.
@@ -135,10 +187,11 @@ func ReadPlan() Plan {
 	timeline := flag.Bool("timeline", false, "report answers per 10 ms")
 	replicas := flag.Int("replicas", 3, "copies of what is made with -prepare")
 	prepare := flag.Bool("prepare", false, "make what the puts go into, and end")
+	slices := flag.Bool("slices", false, "run one slice for each line on stdin")
 	flag.Parse()
 	return Plan{
 		strings.Split(*endpoints, ","), *connections, *outstanding, *valueBytes, *keys,
-		secondsOf(*warmup), secondsOf(*seconds), secondsOf(*deadline), *timeline, *replicas, *prepare,
+		secondsOf(*warmup), secondsOf(*seconds), secondsOf(*deadline), *timeline, *replicas, *prepare, *slices,
 	}
 }
 
@@ -161,8 +214,29 @@ func emit(fields map[string]interface{}) {
 	fmt.Println(string(line))
 }
 
-// Measure lets the callers, who are running, warm up, opens the window, closes it, and reports.
+// Measure measures one window, or with -slices one for each line on stdin. The callers must have been started.
 func (w *Window) Measure(p Plan) {
+	if !p.IsSliced {
+		w.measureOnce(p)
+		return
+	}
+	for {
+		w.drain(p)
+		emit(map[string]interface{}{"event": "ready", "operations": atomic.SwapInt64(&w.allAcks, 0)})
+		var rampS, seconds float64
+		if _, err := fmt.Scan(&rampS, &seconds); err != nil {
+			return
+		}
+		p.Warmup, p.Duration = secondsOf(rampS), secondsOf(seconds)
+		w.acks, w.errors, w.lastAckNs, w.longestNs, w.longestAtNs = 0, 0, 0, 0, 0
+		w.latencies = histogram{}
+		w.release()
+		w.measureOnce(p)
+	}
+}
+
+// measureOnce waits for the warm-up, opens the window, closes it, pauses the callers and reports.
+func (w *Window) measureOnce(p Plan) {
 	time.Sleep(p.Warmup)
 	w.timeline = make([]int64, int(p.Duration/timelineStep)+1)
 	w.began = time.Now()
@@ -170,6 +244,7 @@ func (w *Window) Measure(p Plan) {
 	emit(map[string]interface{}{"event": "began"})
 	time.Sleep(p.Duration)
 	atomic.StoreInt32(&w.isOpen, 0)
+	atomic.StoreInt32(&w.isPaused, 1)
 	length := time.Since(w.began)
 	emit(map[string]interface{}{"event": "ended"})
 	w.noteGap(int64(length))

@@ -36,6 +36,11 @@ func call(client *clientv3.Client, p loop.Plan, w *loop.Window, seed int64) {
 	random := rand.New(rand.NewSource(seed))
 	value := p.Value()
 	for {
+		if w.IsPaused() {
+			resumed := make(chan struct{})
+			w.Park(func() { close(resumed) })
+			<-resumed
+		}
 		key := fmt.Sprintf("key-%06d", random.Intn(p.Keys))
 		ctx, cancel := context.WithTimeout(context.Background(), p.Deadline)
 		started := time.Now()
@@ -52,7 +57,7 @@ func call(client *clientv3.Client, p loop.Plan, w *loop.Window, seed int64) {
 
 func main() {
 	p := loop.ReadPlan()
-	w := &loop.Window{}
+	w := loop.NewWindow(p)
 	clients := dialAll(p)
 	for i := 0; i < p.Outstanding; i++ {
 		go call(clients[i%len(clients)], p, w, int64(i))

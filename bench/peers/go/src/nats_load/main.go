@@ -60,6 +60,7 @@ type caller struct {
 	number     int
 	started    time.Time
 	random     *rand.Rand
+	isParked   bool
 }
 
 type connection struct {
@@ -74,6 +75,15 @@ type connection struct {
 // call begins the next put; the caller's lock is held.
 func (c *caller) call() {
 	c.number++
+	c.isParked = c.connection.window.IsPaused()
+	if c.isParked {
+		c.connection.window.Park(func() {
+			c.lock.Lock()
+			defer c.lock.Unlock()
+			c.call()
+		})
+		return
+	}
 	c.started = time.Now()
 	subject := fmt.Sprintf("%skey-%06d", subjectPrefix, c.random.Intn(c.connection.keys))
 	reply := c.connection.inbox + "." + strconv.Itoa(c.index) + "." + strconv.Itoa(c.number)
@@ -123,7 +133,7 @@ func (c *connection) giveUp(deadline time.Duration) {
 		time.Sleep(sweepEvery)
 		for _, caller := range c.callers {
 			caller.lock.Lock()
-			if time.Since(caller.started) > deadline {
+			if !caller.isParked && time.Since(caller.started) > deadline {
 				caller.started = time.Now()
 				caller.failed()
 			}
@@ -149,7 +159,7 @@ func main() {
 		prepare(p)
 		return
 	}
-	w := &loop.Window{}
+	w := loop.NewWindow(p)
 	connections := connectAll(p, w)
 	for i := 0; i < p.Outstanding; i++ {
 		c := connections[i%len(connections)]

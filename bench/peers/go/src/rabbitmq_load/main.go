@@ -150,6 +150,17 @@ func (c *connection) serve(channel *amqp.Channel, outstanding int, ready *sync.W
 
 // call begins a put; the lock is held. If the channel is closed, the next one begins what was under way again.
 func (c *connection) call() {
+	if c.window.IsPaused() {
+		channel := c.channel
+		c.window.Park(func() {
+			c.lock.Lock()
+			defer c.lock.Unlock()
+			if c.channel == channel { // a new channel starts all of its puts itself
+				c.call()
+			}
+		})
+		return
+	}
 	c.started[c.next] = time.Now()
 	c.next++
 	message := amqp.Publishing{DeliveryMode: amqp.Persistent, Body: c.value}
@@ -199,7 +210,7 @@ func main() {
 		prepare(p)
 		return
 	}
-	w := &loop.Window{}
+	w := loop.NewWindow(p)
 	ready := &sync.WaitGroup{}
 	for i := 0; i < p.Connections; i++ {
 		share := p.Outstanding / p.Connections

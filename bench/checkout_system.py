@@ -1,0 +1,96 @@
+"""A checkout of this project as a system under measurement, for ``bench against``.
+
+The replicas and the load generator import replog from the checkout alone. They run a copy of ``bench.load`` under
+another package name, so both sides get the same load although each checkout has its own ``bench``. The modules of
+``bench.load`` that they import must therefore use only public names of replog, and nothing else of ``bench``.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from .child_process import python_command, started
+from .errors import BenchError, ChildFailed
+from .load.measurement import Measurement
+from .load.plan import LoadPlan
+from .load.slices import GeneratorCommand, open_slice_runner
+from .load.window import During
+from .replog_system import Replog, generator_words
+from .report.machine import git_commit
+from .systems import Cluster, Host, System
+
+_PACKAGE = "replog_bench_load"
+_START_S_MAX = 60.0
+
+
+class Checkout(System):
+    """The replog in the directory ``root``, with its default settings.
+
+    Raises:
+        BenchError: The directory has no replog package.
+    """
+
+    durability = Replog.durability
+    asked = Replog.asked
+
+    def __init__(self, name: str, root: Path) -> None:
+        self.name = name
+        self.root = root.resolve()
+        if not (self.root / "replog" / "__init__.py").is_file():
+            raise BenchError(f"{root} is no checkout of this project: there is no replog in it.")
+
+    def missing(self) -> str | None:
+        return None
+
+    def version(self) -> str:
+        return git_commit(self.root) if (self.root / ".git").exists() else "unknown"
+
+    @asynccontextmanager
+    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[Cluster]:
+        shutil.copytree(Path(__file__).parent / "load", folder / _PACKAGE, ignore=shutil.ignore_patterns("__pycache__"))
+        # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
+        environment = {"PYTHONPATH": f"{self.root}:{folder}", "PYTHONSAFEPATH": "1"}
+        command = python_command(f"{_PACKAGE}.cluster_host", str(folder / "data"), str(len(hosts)))
+        with started(command, log_path=folder / "host.log", has_pipes=True, environment=environment) as child:
+            description = json.loads(await child.read_line(_START_S_MAX))
+            if Path(description["replog"]).parent != self.root:
+                raise ChildFailed(f"{self.root}: another replog was imported, the one in {description['replog']}")
+            yield _CheckoutCluster(self.name, description, folder, environment)
+
+
+class _CheckoutCluster(Cluster):
+    """A cluster that ``cluster_host`` runs. This process never connects to it, since its wire format may differ."""
+
+    def __init__(self, system: str, description: dict[str, Any], folder: Path, environment: Mapping[str, str]) -> None:
+        self._system = system
+        self._description = description
+        self._folder = folder
+        self._environment = environment
+
+    @property
+    def servers(self) -> Mapping[str, int]:
+        return dict(self._description["pids"])
+
+    async def leader(self, *, without: str = "") -> str:
+        """Return the leader that the cluster elected when it started."""
+        return str(self._description["leader"])
+
+    async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        return GeneratorCommand(
+            words=python_command(f"{_PACKAGE}.generator", *generator_words(plan, self._description["endpoints"])),
+            log_path=self._folder / "load.log",
+            environment=self._environment,
+            is_single_threaded=True,
+        )
+
+    async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
+        """Measure one window. Faults cannot be injected."""
+        assert during is None
+        command = await self.generator(plan)
+        async with open_slice_runner(command, plan, system=self._system, servers=self.servers) as runner:
+            return await runner.run(ramp_s=plan.warmup_s, seconds=plan.seconds)

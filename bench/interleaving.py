@@ -1,0 +1,216 @@
+"""Measures several systems in short interleaved slices, for ``bench against`` and ``bench compare``.
+
+The speed of a shared machine changes within seconds. All clusters therefore keep running and take turns under load.
+A round gives each of them one slice, so the slices of a round see nearly the same machine. After a few rounds all
+clusters are replaced by new instances; ``intervals`` explains why.
+"""
+
+from __future__ import annotations
+
+import random
+import shutil
+import tempfile
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import attrs
+import trio
+
+from replog import ReplogError
+from replog.cli_kit import note
+
+from .child_process import precise_cpu_s
+from .ending_early import keep_found
+from .errors import ChildFailed
+from .load.measurement import Measurement, Series
+from .load.slices import SliceRunner, open_slice_runner
+from .progress import Step, progress
+from .rounds import Cell, Outcome
+from .run_options import RunOptions
+from .stage import Setup
+from .systems import Cluster
+
+_T = TypeVar("_T")
+
+RAMP_S = 0.1
+"""Load before each slice that is not measured. It fills the pipeline and the CPU caches."""
+_JIT_WARMUP_S = 3.0
+
+
+@attrs.frozen(kw_only=True)
+class Interleaved(Outcome):
+    """The slices of a run.
+
+    Attributes:
+        background_cores: For each system, the mean number of cores its servers used during other systems' slices.
+    """
+
+    background_cores: Mapping[str, float]
+
+
+def split_rounds(rounds: int, instances: int) -> list[range]:
+    """Divide the round numbers evenly among the instances. No instance is left without a round."""
+    count = min(rounds, instances)
+    return [range(rounds * number // count, rounds * (number + 1) // count) for number in range(count)]
+
+
+def round_orders(items: Sequence[_T], rounds: int, rng: random.Random) -> list[list[_T]]:
+    """Return the order of the items in each round.
+
+    A round in random order is followed by its mirror image (ABBA), which cancels a linear drift. The randomness keeps
+    a periodic disturbance from always hitting the same item.
+    """
+    orders: list[list[_T]] = []
+    for number in range(rounds):
+        orders.append(orders[-1][::-1] if number % 2 else rng.sample(items, len(items)))
+    return orders
+
+
+async def measure_interleaved(
+    title: str, groups: Sequence[Sequence[Cell]], *, options: RunOptions, instances: int, folder: Path
+) -> Interleaved:
+    """Measure every cell in ``options.rounds`` slices.
+
+    A cell that fails loses its remaining slices on that instance. Ctrl-C keeps the finished slices.
+
+    Args:
+        title: The label of the progress display.
+        groups: The cells. Those in one group take turns and can be compared with each other.
+        options: The number of rounds, the length of a slice and the warm-up of each load on each instance.
+        instances: How many times all clusters are started anew.
+        folder: The directory for the clusters' data.
+
+    Raises:
+        ReplogError: A cluster did not start for the first instance.
+    """
+    shares = split_rounds(options.rounds, instances)
+    with progress(title, len(shares) * len(groups)) as step:
+        run = _Run(groups, options, folder, step)
+        with keep_found(run.slices, run.failures):
+            for instance, rounds in enumerate(shares):
+                await run.measure_instance(instance, rounds)
+    return run.outcome()
+
+
+class _Run:
+    """The state of one call of ``measure_interleaved``."""
+
+    def __init__(self, groups: Sequence[Sequence[Cell]], options: RunOptions, folder: Path, step: Step) -> None:
+        self._groups = groups
+        self._cells = [cell for group in groups for cell in group]
+        self._options = options
+        self._folder = folder
+        self._step = step
+        self._rng = random.Random()
+        self._background_cpu_s: Counter[str] = Counter()
+        self._background_s: Counter[str] = Counter()
+        self.slices: dict[Cell, list[Measurement]] = {}
+        self.failures: list[str] = []
+
+    def outcome(self) -> Interleaved:
+        return Interleaved(
+            series=[Series(self.slices[cell], cell.label) for cell in self._cells if cell in self.slices],
+            failures=self.failures,
+            background_cores={
+                name: self._background_cpu_s[name] / seconds for name, seconds in self._background_s.items() if seconds
+            },
+        )
+
+    async def measure_instance(self, instance: int, rounds: range) -> None:
+        """Start all clusters in random order and run the rounds of every group on them."""
+        setups = list(dict.fromkeys(cell.setup for cell in self._cells if not cell.setup.system.needs_fresh_cluster))
+        self._rng.shuffle(setups)
+        async with AsyncExitStack() as stack:
+            clusters: dict[Setup, Cluster] = {}
+            for setup in setups:
+                try:
+                    clusters[setup] = await stack.enter_async_context(self._new_cluster(setup))
+                except ReplogError as error:
+                    if not instance:
+                        raise
+                    self._record_failure(setup.system.name, instance, error)
+            for setup, cluster in clusters.items():
+                if setup.system.is_compiled_while_it_runs:
+                    await self._warm_up_jit(setup, cluster, instance)
+            for group in self._groups:
+                self._step(f"instance {instance + 1}, {group[0].label or f'{group[0].plan.outstanding} clients'}")
+                await self._measure_group(group, clusters, instance, rounds)
+
+    @asynccontextmanager
+    async def _new_cluster(self, setup: Setup) -> AsyncIterator[Cluster]:
+        folder = Path(tempfile.mkdtemp(dir=self._folder))
+        try:
+            async with setup.system.running(folder, setup.hosts) as cluster:
+                await setup.prepare(cluster)
+                yield cluster
+        finally:
+            shutil.rmtree(folder, ignore_errors=True)
+
+    async def _warm_up_jit(self, setup: Setup, cluster: Cluster, instance: int) -> None:
+        heaviest = max((cell for cell in self._cells if cell.setup is setup), key=lambda cell: cell.plan.outstanding)
+        with self._recording_failure(heaviest, instance):
+            await cluster.measure(attrs.evolve(heaviest.plan, warmup_s=0.0, seconds=_JIT_WARMUP_S))
+
+    async def _measure_group(
+        self, group: Sequence[Cell], clusters: Mapping[Setup, Cluster], instance: int, rounds: range
+    ) -> None:
+        async with AsyncExitStack() as stack:
+            runners: dict[Cell, Callable[[], Awaitable[Measurement]]] = {}
+            for cell in self._rng.sample(group, len(group)):
+                with self._recording_failure(cell, instance):
+                    if cell.setup.system.needs_fresh_cluster:
+                        runners[cell] = partial(self._slice_on_new_cluster, cell)
+                    elif cell.setup in clusters:
+                        runner = await self._start_generator(stack, cell, clusters[cell.setup])
+                        runners[cell] = partial(runner.run, ramp_s=RAMP_S, seconds=self._options.seconds)
+            for number, order in zip(rounds, round_orders(list(runners), len(rounds), self._rng), strict=True):
+                for cell in filter(runners.__contains__, order):
+                    run_slice = runners.pop(cell)  # A generator that fails is not asked again.
+                    with self._recording_failure(cell, instance), self._watching_others(cell.setup, clusters):
+                        measured = attrs.evolve(await run_slice(), instance=instance, round=number)
+                        self.slices.setdefault(cell, []).append(measured)
+                        runners[cell] = run_slice
+        for cell in runners:
+            if not any(each.operations for each in self.slices[cell] if each.instance == instance):
+                self._record_failure(cell.title, instance, ChildFailed("no operation was answered in any slice"))
+
+    async def _start_generator(self, stack: AsyncExitStack, cell: Cell, cluster: Cluster) -> SliceRunner:
+        command = await cluster.generator(cell.plan)
+        runner = await stack.enter_async_context(
+            open_slice_runner(command, cell.plan, system=cell.setup.system.name, servers=cluster.servers)
+        )
+        if self._options.warmup:
+            await runner.run(ramp_s=0.0, seconds=self._options.warmup)
+        return runner
+
+    async def _slice_on_new_cluster(self, cell: Cell) -> Measurement:
+        async with self._new_cluster(cell.setup) as cluster:
+            return await cluster.measure(attrs.evolve(cell.plan, warmup_s=RAMP_S, seconds=self._options.seconds))
+
+    @contextmanager
+    def _watching_others(self, loaded: Setup, clusters: Mapping[Setup, Cluster]) -> Iterator[None]:
+        """Add up the CPU time that the clusters without load use during the block."""
+        others = {setup.system.name: cluster.servers for setup, cluster in clusters.items() if setup is not loaded}
+
+        def cpu_s() -> dict[str, float]:
+            return {name: sum(map(precise_cpu_s, servers.values())) for name, servers in others.items()}
+
+        before, began = cpu_s(), trio.current_time()
+        yield
+        self._background_cpu_s.update({name: max(0.0, used - before[name]) for name, used in cpu_s().items()})
+        self._background_s.update(dict.fromkeys(others, trio.current_time() - began))
+
+    @contextmanager
+    def _recording_failure(self, cell: Cell, instance: int) -> Iterator[None]:
+        try:
+            yield
+        except ReplogError as error:
+            self._record_failure(cell.title, instance, error)
+
+    def _record_failure(self, title: str, instance: int, error: ReplogError) -> None:
+        self.failures.append(f"{title}, instance {instance + 1}: {error}")
+        note(f"failed: {self.failures[-1]}")

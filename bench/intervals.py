@@ -1,0 +1,139 @@
+"""Confidence intervals for the ratio of two systems that were loaded in interleaved slices.
+
+Two clusters of the same code can differ for as long as they live, because of where their processes run and where their
+files lie. Slices of one cluster instance are therefore not independent samples, and an interval over slices would be
+too narrow. The sampling unit here is the instance: the paired slices of each instance give one ratio, and the interval
+is Student's t interval over the logarithms of those ratios.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Literal
+
+import attrs
+
+from .load.latencies import Latencies
+from .load.measurement import Measurement
+
+CONFIDENCE = 0.95
+
+Metric = Callable[[Sequence[Measurement]], float]
+"""Computes one figure from several slices of one system."""
+Pair = tuple[Measurement, Measurement]
+Verdict = Literal["higher", "lower", "inconclusive", "no interval"]
+
+
+@attrs.frozen
+class Ratio:
+    """The estimate of a ratio.
+
+    Attributes:
+        value: The geometric mean over the instances, or NaN without data.
+        interval: The confidence interval, or None with fewer than two instances.
+        instances: The number of instances that gave a ratio.
+    """
+
+    value: float
+    interval: tuple[float, float] | None
+    instances: int
+
+    @property
+    def verdict(self) -> Verdict:
+        """Say whether the interval lies above 1, lies below 1 or contains 1."""
+        if self.interval is None:
+            return "no interval"
+        low, high = self.interval
+        return "higher" if low > 1 else "lower" if high < 1 else "inconclusive"
+
+    def as_json(self, key: str) -> dict[str, Any]:
+        """Return the value under ``key``, and the interval and the verdict under keys that start with it."""
+        return {
+            key: round(self.value, 4) if self.instances else None,
+            f"{key}_interval": self.interval and [round(bound, 4) for bound in self.interval],
+            f"{key}_verdict": self.verdict,
+        }
+
+
+def paired(ours: Iterable[Measurement], theirs: Iterable[Measurement]) -> list[Pair]:
+    """Match the slices of the same round. A slice without a partner is left out."""
+    partners = {(each.instance, each.round): each for each in theirs}
+    return [(each, partners[key]) for each in ours if (key := (each.instance, each.round)) in partners]
+
+
+def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
+    """Estimate ``metric`` of the first system divided by ``metric`` of the second.
+
+    The slices of an instance are pooled before the division. A stall then counts by its length, even if it fills a
+    whole slice. An instance in which a system has no positive figure is left out.
+    """
+    by_instance: dict[int, list[Pair]] = {}
+    for pair in pairs:
+        by_instance.setdefault(pair[0].instance, []).append(pair)
+    logs = []
+    for group in by_instance.values():
+        ours, theirs = metric([pair[0] for pair in group]), metric([pair[1] for pair in group])
+        if ours > 0 and theirs > 0:
+            logs.append(math.log(ours / theirs))
+    if len(logs) < 2:
+        return Ratio(math.exp(logs[0]) if logs else math.nan, None, len(logs))
+    mean = statistics.fmean(logs)
+    margin = t_critical(len(logs) - 1) * statistics.stdev(logs) / math.sqrt(len(logs))
+    return Ratio(math.exp(mean), (math.exp(mean - margin), math.exp(mean + margin)), len(logs))
+
+
+def t_critical(degrees: int) -> float:
+    """Return the bound that Student's t with so many degrees of freedom stays within, with probability CONFIDENCE."""
+    low, high = 0.0, math.pi / 2
+    for _ in range(50):
+        angle = (low + high) / 2
+        low, high = (angle, high) if _t_probability(angle, degrees) < CONFIDENCE else (low, angle)
+    return math.sqrt(degrees) * math.tan(low)
+
+
+def _t_probability(angle: float, degrees: int) -> float:
+    """Return P(|t| < sqrt(degrees) * tan(angle)), which is a finite series for whole degrees of freedom."""
+    is_odd = degrees % 2
+    total, term = 0.0, math.cos(angle) if is_odd else 1.0
+    for power in range(is_odd, degrees - 1, 2):
+        total += term
+        term *= math.cos(angle) ** 2 * (power + 1) / (power + 2)
+    total *= math.sin(angle)
+    return (angle + total) * 2 / math.pi if is_odd else total
+
+
+def throughput(slices: Sequence[Measurement]) -> float:
+    """Return the operations per second."""
+    return sum(each.operations for each in slices) / sum(each.seconds for each in slices)
+
+
+def p50_latency(slices: Sequence[Measurement]) -> float:
+    """Return the median latency in milliseconds."""
+    return Latencies.merged(each.latencies for each in slices).percentile_ms(50)
+
+
+def p99_latency(slices: Sequence[Measurement]) -> float:
+    """Return the 99th percentile of the latency in milliseconds."""
+    return Latencies.merged(each.latencies for each in slices).percentile_ms(99)
+
+
+def server_cpu(slices: Sequence[Measurement]) -> float:
+    """Return the CPU seconds of all servers per operation."""
+    return _per_operation(sum(sum(each.server_cpu_s.values()) for each in slices), slices)
+
+
+def client_cpu(slices: Sequence[Measurement]) -> float:
+    """Return the CPU seconds of the load generator per operation."""
+    return _per_operation(sum(each.client_cpu_s for each in slices), slices)
+
+
+def total_cpu(slices: Sequence[Measurement]) -> float:
+    """Return the CPU seconds of all processes per operation."""
+    return server_cpu(slices) + client_cpu(slices)
+
+
+def _per_operation(seconds: float, slices: Sequence[Measurement]) -> float:
+    operations = sum(each.operations for each in slices)
+    return seconds / operations if operations else math.nan

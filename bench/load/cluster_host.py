@@ -1,0 +1,35 @@
+"""Runs a local cluster of whichever replog is first on ``PYTHONPATH``, for ``bench against``.
+
+    python -m PACKAGE.cluster_host DATA_DIR REPLICAS
+
+It prints one JSON line that describes the cluster, and then runs until it is killed.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import trio
+
+import replog
+from replog.local_cluster import local_cluster
+
+
+async def host(folder: Path, replicas: int) -> None:
+    """Start the cluster, wait for a leader and describe the cluster on stdout."""
+    machine = f"{__package__}.put_machine:PutMachine"
+    async with local_cluster(replicas=replicas, state_machine=machine, data_dir=folder) as cluster:
+        description = {
+            "replog": str(Path(replog.__file__).parent),
+            "leader": await cluster.leader(),
+            "endpoints": [cluster.endpoint(name) for name in cluster.pids],
+            "pids": dict(cluster.pids),
+        }
+        print(json.dumps(description), flush=True)
+        await trio.sleep_forever()
+
+
+if __name__ == "__main__":
+    trio.run(host, Path(sys.argv[1]), int(sys.argv[2]))

@@ -1,0 +1,128 @@
+"""Drives a load generator that stays connected and runs one short slice of load on request.
+
+Every generator supports this with ``--slices``. It connects, holds its callers back and prints ``{"event": "ready"}``.
+It then reads lines of the form ``RAMP_S SECONDS`` from stdin. For each line it releases the callers, waits ``RAMP_S``,
+and measures a window of ``SECONDS`` with the events of ``window``. It then holds the callers back again, waits for the
+operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation since the release.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from ..child_process import Child, precise_cpu_s, started
+from ..errors import ChildFailed
+from .latencies import Latencies
+from .measurement import Measurement
+from .plan import LoadPlan
+from .window import STARTING_S_MAX
+
+_QUIET_CHECK_S = 0.025
+_QUIET_CORES = 0.15
+_QUIET_WAIT_S_MAX = 1.0
+
+
+@attrs.frozen(kw_only=True)
+class GeneratorCommand:
+    """How to start a load generator for one load on one cluster.
+
+    Attributes:
+        words: The program and its arguments, without ``--slices``.
+        log_path: The file for its stderr.
+        environment: Variables added to its environment.
+        is_single_threaded: Whether it can use only one core.
+        advice: What to do if it does not start.
+    """
+
+    words: Sequence[str]
+    log_path: Path
+    environment: Mapping[str, str] = attrs.field(factory=dict)
+    is_single_threaded: bool = False
+    advice: str = ""
+
+
+@attrs.define(kw_only=True)
+class SliceRunner:
+    """A running load generator. ``open_slice_runner`` creates it."""
+
+    _child: Child
+    _plan: LoadPlan
+    _system: str
+    _servers: Mapping[str, int]
+    _is_single_threaded: bool
+
+    async def run(self, *, ramp_s: float, seconds: float) -> Measurement:
+        """Run one slice, and wait until the cluster has finished the work that the slice caused.
+
+        The CPU time covers the ramp-up, the window and that wait. It is scaled to the operations of the window.
+
+        Raises:
+            ChildFailed: The generator ended or did not answer in time.
+        """
+        servers_before, client_before = self._server_cpu_s(), precise_cpu_s(self._child.pid)
+        with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
+            self._child.say(f"{ramp_s} {seconds}")
+        events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
+        await wait_until_quiet(lambda: sum(self._server_cpu_s().values()))
+        result = events["result"]
+        share = result["operations"] / events["ready"]["operations"] if result["operations"] else 1.0
+        return Measurement(
+            system=self._system,
+            plan=self._plan,
+            operations=result["operations"],
+            errors=result["errors"],
+            seconds=result["seconds"],
+            latencies=Latencies.of_pairs((us, count) for us, count in result["latencies_us"]),
+            server_cpu_s={
+                name: share * max(0.0, used - servers_before[name]) for name, used in self._server_cpu_s().items()
+            },
+            client_cpu_s=share * max(0.0, precise_cpu_s(self._child.pid) - client_before),
+            longest_gap_ms=result["longest_gap_ms"],
+            longest_gap_from_s=result["longest_gap_from_s"],
+            is_client_single_threaded=self._is_single_threaded,
+        )
+
+    async def read_until_ready(self, expected_s: float) -> dict[str, dict[str, Any]]:
+        """Return the generator's events by name, up to its next ``ready``. Raises ``ChildFailed``."""
+        events = {}
+        while "ready" not in events:
+            event = json.loads(await self._child.read_line(expected_s + STARTING_S_MAX))
+            events[event["event"]] = event
+        return events
+
+    def _server_cpu_s(self) -> dict[str, float]:
+        return {name: precise_cpu_s(pid) for name, pid in self._servers.items()}
+
+
+@asynccontextmanager
+async def open_slice_runner(
+    command: GeneratorCommand, plan: LoadPlan, *, system: str, servers: Mapping[str, int]
+) -> AsyncIterator[SliceRunner]:
+    """Start a generator and wait until it is ready. It ends with the block. Raises ``ChildFailed``."""
+    words = [*command.words, "--slices"]
+    with started(words, log_path=command.log_path, has_pipes=True, environment=command.environment) as child:
+        runner = SliceRunner(
+            child=child, plan=plan, system=system, servers=servers, is_single_threaded=command.is_single_threaded
+        )
+        try:
+            await runner.read_until_ready(plan.deadline_s)
+        except ChildFailed as error:
+            raise ChildFailed(f"{error}\n{command.advice}".strip()) from error
+        yield runner
+
+
+async def wait_until_quiet(read_cpu_s: Callable[[], float]) -> None:
+    """Wait until flushes, compaction and lagging followers no longer use CPU, but at most for a second."""
+    with trio.move_on_after(_QUIET_WAIT_S_MAX):
+        while True:
+            before = read_cpu_s()
+            await trio.sleep(_QUIET_CHECK_S)
+            if read_cpu_s() - before < _QUIET_CORES * _QUIET_CHECK_S:
+                return

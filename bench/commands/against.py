@@ -63,9 +63,11 @@ def against(
     """
     other = Checkout(_OTHER, checkout)
     setups = [Setup(Checkout(_THIS, Path(replog.__file__).parent.parent)), Setup(other)]
-    timing = {"seconds": options.seconds, "warmup_s": options.warmup}
     groups = [
-        [Cell(setup=setup, plan=attrs.evolve(plan, **timing), label=label) for setup in setups]
+        [
+            Cell(setup=setup, plan=attrs.evolve(plan, seconds=options.seconds, warmup_s=options.warmup), label=label)
+            for setup in setups
+        ]
         for label, plan in _LOADS.items()
     ]
     systems = described(groups[0])

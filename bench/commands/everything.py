@@ -15,7 +15,7 @@ from ..errors import ChildFailed
 from ..peers.catalogue import ALL_PEERS
 from ..run_options import Names, RunOptions
 from .codec import codec
-from .compare import compare
+from .compare import COMPARE_OPTIONS, compare
 from .cost import cost
 from .failover import failover
 from .latency import latency
@@ -71,6 +71,9 @@ def everything(
 
 
 def _usual(peers: Names, options: RunOptions) -> dict[str, Callable[[], int]]:
+    slices = attrs.evolve(
+        options, rounds=COMPARE_OPTIONS.rounds, seconds=COMPARE_OPTIONS.seconds, warmup=COMPARE_OPTIONS.warmup
+    )
     return {
         "codec": lambda: codec(options=attrs.evolve(options, seconds=0.3, rounds=3)),
         "storage": lambda: storage(options=attrs.evolve(options, seconds=2.0, rounds=3)),
@@ -83,7 +86,7 @@ def _usual(peers: Names, options: RunOptions) -> dict[str, Callable[[], int]]:
         "members": lambda: members(options=attrs.evolve(options, seconds=60.0)),
         "steady": lambda: steady(options=attrs.evolve(options, seconds=_STEADY_SECONDS)),
         "failover": lambda: failover(peers=peers, options=attrs.evolve(options, seconds=4.0)),
-        "compare": lambda: compare(peers=peers, options=options),
+        "compare": lambda: compare(peers=peers, options=slices),
     }
 
 

@@ -100,6 +100,7 @@ def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
     assert_reproducible(result, "against")
     assert [line["load"] for line in lines] == ["one caller", "256 callers, 16 connections", "submit_many of 256"]
     assert all(line["rate_ratio"] > 0 for line in lines)
+    assert {(line["rate_ratio_interval"], line["rate_ratio_verdict"]) for line in lines} == {(None, "no interval")}
 
 
 def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
@@ -227,6 +228,7 @@ def test_a_peer_is_measured_beside_us(peer: str, tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "compare", *words, *SHORT)
     assert_reproducible(result, "compare")
     assert [line["system"] for line in lines] == ["replog", peer]
+    assert [(each["ours"], each["system"], each["pairs"]) for each in result["ratios"]] == [("replog", peer, 1)]
     promised = {"system", "clients", "ops_per_s", "p50_ms", "p99_ms", "p999_ms", "errors", "cpu_us_per_op", "asked"}
     for line in lines:
         assert promised <= line.keys()

@@ -107,7 +107,7 @@ def judge(
     membership: who belongs.
     """
     standing = prospects_of(members, voter_count, cluster_id or own_cluster([member.cluster_id for member in members]))
-    doubts, troubles = _doubts(standing.members), _troubles(standing)
+    doubts, troubles = [*_doubts(standing.members), *_rival_histories(standing)], _troubles(standing)
     return ClusterReport(
         cluster_id=next((member.cluster_id for member in standing.members if member.cluster_id), ""),
         verdict=_verdict(standing, doubts, troubles),
@@ -117,7 +117,7 @@ def judge(
         leader=standing.leader.node if standing.leader else None,
         members=tuple(members),
         gaps=tuple(standing.reach.gaps),
-        next_steps=tuple(_next_steps(standing)),
+        next_steps=tuple(_reformatted_steps(standing) or _next_steps(standing)),
         membership=membership,
     )
 
@@ -126,6 +126,36 @@ def _doubts(members: Sequence[MemberReport]) -> list[str]:
     """Nodes whose states differ while no majority holds one of them: nobody can say whose answers are right."""
     torn = [member.node for member in members if member.is_contradicted]
     return [f"{' and '.join(torn)} can't say whose state is right: no answer can be trusted"] if torn else []
+
+
+def _rival_histories(standing: Prospects) -> list[str]:
+    return [
+        f"{member.node} holds another history and knows {' and '.join(member.disowned)} by other directories"
+        for member in standing.rivals
+    ]
+
+
+def _reformatted_steps(standing: Prospects) -> list[str]:
+    """Return the advice for a cluster that lost its quorum to reformatting. It replaces all other advice."""
+    section = 'see "a majority was formatted again" in docs/OPERATING.md'
+    if rivals := " and ".join(member.node for member in standing.rivals):
+        return [
+            f"stop the clients and keep every data directory: {rivals} may hold the only copy of acknowledged "
+            f"commands. Compare the directories with `replog inspect DIR`; {section}."
+        ]
+    if not standing.reformatted or standing.total - len(standing.reformatted) >= standing.quorum:
+        return []
+    lost = " and ".join(standing.reformatted)
+    others = [member for member in standing.members if not member.is_reformatted]
+    longest = max(others, key=lambda member: member.chosen_through or 0, default=None)
+    keep = "keep every other data directory and every backup"
+    if longest is not None and longest.chosen_through:
+        keep = f"keep the data directory of {longest.node}, which has the longest history"
+    return [
+        f"{keep}. The directories of {lost} were formatted anew and lack the cluster's data.",
+        f"if the original volumes of {lost} still exist, start those nodes on them. Otherwise stop all nodes and run "
+        f"`replog recover survey DIR...` on the directories that were not formatted; {section}.",
+    ]
 
 
 def _verdict(standing: Prospects, doubts: list[str], troubles: list[str]) -> Verdict:

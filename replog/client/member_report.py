@@ -46,6 +46,10 @@ class MemberReport:
     fetched_bytes: how much of that it has.
     admin_address: where its page and its metrics are; empty: nowhere.
     is_refusing: it is not up as far as can be seen: something answers there, and refuses whoever asks from here.
+    is_reformatted: it answers from a directory that was formatted anew, so it counts as down.
+    awaited_peers: the peers that it must try before it votes, because it started with an empty log.
+    is_namesake: it belongs to another cluster with the same name.
+    disowned: the nodes that answer with another incarnation than the one it knows them by.
     """
 
     node: str
@@ -86,3 +90,7 @@ class MemberReport:
     fetched_bytes: int = 0
     admin_address: str = ""
     is_refusing: bool = False
+    is_reformatted: bool = False
+    awaited_peers: tuple[str, ...] = ()
+    is_namesake: bool = False
+    disowned: tuple[str, ...] = ()

@@ -88,8 +88,20 @@ class Prospects:
         is_able = leader is not None and not (leader.is_storage_full or leader.is_stuck)
         return is_able and self.followers >= self.quorum
 
+    @property
+    def reformatted(self) -> list[str]:
+        """The voters that answer from a directory that was formatted anew."""
+        return [member.node for member in self.members if member.is_voter and member.is_reformatted]
+
+    @property
+    def rivals(self) -> list[MemberReport]:
+        """The nodes with another history that know a quorum of this cluster's voters by other incarnations."""
+        return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
+
     def way_back(self, silent: MemberReport) -> str:
         """What to do about a voter that runs and does not vote; to rejoin takes a quorum without it."""
+        if silent.awaited_peers:
+            return f"wait a few seconds, and start or resume {' and '.join(silent.awaited_peers)}"
         if silent.is_doubted:
             return "see `memory_doubted` in docs/OPERATING.md"
         if self.spare >= 0:

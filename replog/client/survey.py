@@ -260,7 +260,13 @@ class _Known:
         """Whether a node of this cluster answers from another directory than the others have met."""
         status = view.status if view in self.own else None
         others = [other.status for other in self.own if other.status]
-        return status is not None and not is_let_in(status.node, status.incarnation, others)
+        return status is not None and (status.is_reformatted or not is_let_in(status.node, status.incarnation, others))
+
+    def disowned_by(self, status: NodeStatus) -> tuple[str, ...]:
+        """Return the nodes of this cluster that ``status`` knows by another incarnation."""
+        known = status.met | status.incarnations
+        answered = {view.node: view.status.incarnation for view in self.own if view.status}
+        return tuple(name for name, found in sorted(answered.items()) if known.get(name, found) != found)
 
     def has_answered(self, name: str) -> bool:
         return any(view.node == name for view in self.own)
@@ -367,9 +373,14 @@ def _places(address: str) -> set[tuple[str, int]]:
 
 
 def is_let_in(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
-    """Whether any of the others takes this directory for that node's, or none of them has met it (P9)."""
-    others = [status.met | status.incarnations for status in statuses if status.node != name]
-    met = {known[name] for known in others if name in known}
+    """Return whether any other node takes this directory for that node's, or none has met the node (P9).
+
+    Nodes with an empty log have no say if another node has data. Reformatted nodes accept each other, and they may
+    have met an empty directory under the name of the node that holds the data.
+    """
+    relevant = [status for status in statuses if status.node == name or name in status.met | status.incarnations]
+    informed = [status for status in relevant if status.chosen_through] or relevant
+    met = {(status.met | status.incarnations)[name] for status in informed if status.node != name}
     return not met or incarnation in met
 
 
@@ -399,6 +410,7 @@ def _report(view: _View, known: _Known) -> MemberReport:
             problem=view.problem if status is None else FORGETFUL,
             belongs=not known.why_outside(name),
             is_refusing=view.is_refusal,
+            is_reformatted=status is not None,
         )
     outside = known.why_outside(status.node) if view in known.own else ""
     return MemberReport(
@@ -438,6 +450,9 @@ def _report(view: _View, known: _Known) -> MemberReport:
         is_fetching=status.is_fetching or status.fetched_bytes > 0,
         fetched_bytes=status.fetched_bytes,
         admin_address=status.admin_address,
+        awaited_peers=tuple(status.awaited_peers),
+        is_namesake=view.cluster_id == _NAMESAKE,
+        disowned=known.disowned_by(status),
     )
 
 

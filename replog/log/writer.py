@@ -28,6 +28,7 @@ from ..paxos.membership import Membership
 from .contract import LogStore
 from .writer_turns import (
     SPACE_RETRY_S,
+    Abstention,
     Floor,
     Group,
     Job,
@@ -128,6 +129,10 @@ class LogWriter:
         """
         self._turns.submit(Floor(through, membership, on_installed))
 
+    def request_abstention(self, reason: str) -> None:
+        """Queue a call of ``LogStore.abstain`` behind the submitted writes."""
+        self._turns.submit(Abstention(reason))
+
     def abandon(self) -> None:
         """Finish only the transaction that is under way; what waits is dropped, and what comes later."""
         self._has_failed = True
@@ -191,7 +196,7 @@ class LogWriter:
         """Do ``job`` and everything that may go with it, then what is due; True if it was the last one."""
         turns = self._turns
         work = turns.begin(job) if job is not None else None
-        if isinstance(work, Group | Floor):
+        if isinstance(work, Group | Floor | Abstention):
             if not self._write(work):
                 return True
         elif work is not None:
@@ -200,7 +205,7 @@ class LogWriter:
             turns.perform(due)
         return isinstance(work, Last)
 
-    def _write(self, work: Group | Floor) -> bool:
+    def _write(self, work: Group | Floor | Abstention) -> bool:
         """False: the writer was closed while this waited for space; nothing after it may be written either."""
         while not self._turns.perform(work):
             if self._has_failed or not (self._turns.make_space() or not self._closing.wait(self._space_retry_s)):

@@ -71,6 +71,12 @@ class Floor(msgspec.Struct, frozen=True, gc=False):
     on_installed: Callable[[], None]
 
 
+class Abstention(msgspec.Struct, frozen=True, gc=False):
+    """A call of ``LogStore.abstain``, in order with the writes."""
+
+    reason: str
+
+
 class Look(msgspec.Struct, frozen=True, gc=False):
     """Something is wanted of an idle writer that is not in the queue: look what is due."""
 
@@ -100,8 +106,8 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False):
     """``LogStore.checkpoint`` is due."""
 
 
-Job = Submitted | Floor | Look | Last
-Work = Group | Floor | Step | Checkpoint | Look | Last
+Job = Submitted | Floor | Abstention | Look | Last
+Work = Group | Floor | Abstention | Step | Checkpoint | Look | Last
 
 
 class WriterTurns:
@@ -233,7 +239,7 @@ class WriterTurns:
         StorageError: the outcome is unknown; nothing may be performed any more.
         """
         match work:
-            case Group() | Floor():
+            case Group() | Floor() | Abstention():
                 try:
                     self._make_durable(work)
                 except StorageFull:
@@ -255,18 +261,21 @@ class WriterTurns:
                 self._checkpoints += 1
         return True
 
-    def _make_durable(self, work: Group | Floor) -> None:
+    def _make_durable(self, work: Group | Floor | Abstention) -> None:
         if isinstance(work, Group):
             self._write(work.writes)
+        elif isinstance(work, Abstention):
+            self._store.abstain(work.reason)
         else:
             self._store.install_floor(work.through, work.membership)
 
-    def _tell(self, work: Group | Floor) -> None:
+    def _tell(self, work: Group | Floor | Abstention) -> None:
         if isinstance(work, Group):
             self._on_durable(work.submitted[-1].ticket)
             self._finished += len(work.submitted)
         else:
-            work.on_installed()
+            if isinstance(work, Floor):
+                work.on_installed()
             self._finished += 1
 
     def write_here(self, write: LogWrite) -> bool:

@@ -106,16 +106,20 @@ class Dialling:
         The name is looked up for each try, since the peer may have moved; it counts as what it was last until there is
         an answer. A try that was lost on the way has waited itself. Where a peer was found it is looked for first.
         """
-        wait_s, turn = self._redial_first_s, 0
+        wait_s, turn, is_down = self._redial_first_s, 0, False
         while True:
-            await self._wait_for_turn(peer, dialled)
+            # A peer that is down is redialled without the usual wait. If it comes back reformatted it may not know this
+            # node, and it has to be refused before it votes (P9).
+            if not is_down or self._is_linked(peer):
+                await self._wait_for_turn(peer, dialled)
+            is_down = False
             began_s = trio.current_time()
             try:
                 addresses = dialled.way.addresses
                 where = told_address(addresses[turn % len(addresses)])
                 sock = await connected_socket(*where, timeout_s=self._dial_timeout_s)
             except OSError as error:
-                turn += 1
+                turn, is_down = turn + 1, True
                 self._notes.of_peer("dial", peer, in_words(error))
             except Exception as error:
                 if not lack_of(error):

@@ -9,7 +9,9 @@ from typing import Protocol
 
 import trio
 
+from ..log.contract import Identity
 from ..paxos.ballot import NodeId, node_name
+from ..paxos.membership import ADDRESS_CHARACTERS_MAX
 from ..paxos.memory import Memory
 from ..paxos.messages import Message
 from ..wire.client_messages import ClientMessage, Pong
@@ -29,6 +31,7 @@ from .events import (
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    RefusedByPeer,
 )
 from .links import Transport
 from .message_checks import Horizon, check_client_messages
@@ -41,6 +44,7 @@ class Inside(Protocol):
     """The node behind the doors."""
 
     driver: Driver
+    identity: Identity
     config: ReplicaConfig
     transport: Transport
 
@@ -86,6 +90,16 @@ class Doors:
     def on_peer_opened(self, peer: NodeId, remembered: Memory, *, is_proved: bool) -> None:
         self._node.log.info("peer_connected", peer=node_name(peer))
         self._node.put(PeerOpened(peer, remembered, is_proved))
+
+    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
+        if welcome.cluster != self._node.identity.cluster:
+            return
+        # Earlier releases send no refusal code. The text only starts an inquiry and decides nothing.
+        is_about_incarnation = welcome.refusal.startswith(
+            f"{node_name(self._node.identity.node)} has another incarnation"
+        )
+        address = dict(welcome.members).get(peer, "")[:ADDRESS_CHARACTERS_MAX]
+        self._node.put(RefusedByPeer(peer, address, is_about_incarnation))
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None:
         """A peer waits for what comes of this, so the turn is taken at once; what clients send gathers.

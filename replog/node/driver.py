@@ -45,12 +45,15 @@ from .events import (
     Event,
     FloorInstalled,
     HandOver,
+    IdentityAnswered,
+    IdentityUnanswered,
     LinkDrained,
     LogFull,
     PeerArriving,
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    RefusedByPeer,
     Remembered,
     SlotAwaited,
     SlotDamaged,
@@ -60,6 +63,7 @@ from .events import (
     Written,
 )
 from .following import Following
+from .identity_check import IdentityCheck
 from .notices import on_notice
 from .ports import Ports
 from .queries import answer_query
@@ -115,6 +119,7 @@ class Driver:
         self.clients = Clients(self, log, kept, options.clients_bytes_max)
         self.applying = Applying(make_applier, replica, options, self.clients)
         self.applier = self.applying.applier
+        self.identity_check = IdentityCheck(replica, self.following.reach, ports.log, log, lambda: self.genesis, now_s)
         self.serving = Serving(
             replica, self.following, self.clients, ports.clients, self.jobs, options, status, log, kept
         )
@@ -383,6 +388,9 @@ def _doors_of(driver: Driver) -> dict[type, Callable[[Any], object]]:
         PeerArriving: lambda event: replica.hearing.on_arriving(event.peer),
         PeerOpened: lambda event: driver.following.on_opened(event, driver.now_s),
         Remembered: lambda event: driver.following.on_remembered(event, driver.now_s),
+        RefusedByPeer: lambda event: driver.identity_check.on_refused(event, driver.now_s),
+        IdentityAnswered: lambda event: driver.identity_check.on_answered(event, driver.now_s),
+        IdentityUnanswered: lambda event: driver.identity_check.on_unanswered(event, driver.now_s),
         PeerClosed: driver.following.on_closed,
         ClientsLookedAt: lambda _event: driver.serving.let_go_of_idle(driver.now_s),
         LinkDrained: lambda _event: None,  # the turn itself says more

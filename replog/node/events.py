@@ -37,6 +37,47 @@ class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     uptime_s: float
 
 
+class RefusedByPeer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """Somebody who claims to be ``peer`` has refused a link to this node.
+
+    Attributes:
+        address: Where the sender says that it can be reached. Empty if it does not say.
+        is_about_incarnation: Whether the sender says that it knows this node by another incarnation.
+    """
+
+    peer: NodeId
+    address: str
+    is_about_incarnation: bool
+
+
+class IdentityAnswered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """A node at the address of ``peer`` has said what it knows about this node.
+
+    Attributes:
+        responder: The node that answered. A member that replaced ``peer`` may have its address.
+        incarnation: The incarnation by which the responder knows this node. Empty if it has not met this node.
+        is_removed: Whether the responder's membership no longer includes this node.
+        genesis: Identifies the first batch of the responder's history. Empty if it has applied none.
+        uptime_s: How long the responder has been running.
+        is_authenticated: Whether a certificate proves who answered.
+    """
+
+    peer: NodeId
+    responder: NodeId
+    incarnation: bytes
+    is_removed: bool
+    genesis: bytes
+    uptime_s: float
+    is_authenticated: bool
+
+
+class IdentityUnanswered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """An attempt to ask ``peer`` about this node has failed. ``is_listening``: the peer accepted the connection."""
+
+    peer: NodeId
+    is_listening: bool
+
+
 class PeerClosed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """The link to a peer is gone."""
 
@@ -163,6 +204,9 @@ class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=T
 Event = (
     PeerOpened
     | Remembered
+    | RefusedByPeer
+    | IdentityAnswered
+    | IdentityUnanswered
     | PeerClosed
     | PeerArriving
     | PeerMessages

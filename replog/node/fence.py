@@ -144,6 +144,9 @@ class _Log:
         line = f"installs the floor {through} with membership {membership.version}"
         self.tape.call(line, None, lambda: self.inner.install_floor(through, membership))
 
+    def abstain(self, reason: str) -> None:
+        self.tape.call("records that it abstains", None, lambda: self.inner.abstain(reason))
+
 
 @attrs.define
 class Jobs:

@@ -85,6 +85,8 @@ class Following:
     @property
     def problem(self) -> str:
         """Empty, or why this node is not fully at work."""
+        if awaited := self._replica.standing.awaited_peers:
+            return f"it started with an empty log and does not vote before it has tried {_names(awaited)}"
         if not self.doubts:
             return self._replica.problem
         unknown = _names(self.doubts.keys() - self.reach.ways)

@@ -104,6 +104,9 @@ class Handler(Protocol):
 
     def on_peer_opened(self, peer: NodeId, remembered: Memory, *, is_proved: bool) -> None: ...
 
+    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
+        """The other end of a link to ``peer`` has refused this node."""
+
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None: ...
 
     def on_peer_arriving(self, peer: NodeId) -> None: ...
@@ -271,6 +274,8 @@ class Transport:
         )
 
     def _refusal_of(self, peer: NodeId, welcome: Welcome) -> str:
+        if welcome.refusal:
+            self._handler.on_peer_refusal(peer, welcome)
         return welcome.refusal or _mistaken(welcome.node, peer) or self._handler.admit(hello_of(welcome))
 
     async def _accept_forever(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:

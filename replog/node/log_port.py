@@ -157,6 +157,10 @@ class LogPort:
         """See ``driver.LogPort``. The node hears of it by the same road as of what is compacted after it."""
         self._writer.request_floor(through, membership, lambda: self._soon(FloorInstalled(through)))
 
+    def abstain(self, reason: str) -> None:
+        """See ``ports.LogPort``."""
+        self._writer.request_abstention(reason)
+
     async def _watch_space_forever(self) -> None:
         """Have new commands refused in time, and no longer when there is space again."""
         was_full = False

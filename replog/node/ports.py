@@ -45,6 +45,9 @@ class LogPort(Protocol):
     def install_floor(self, through: Slot, membership: Membership) -> None:
         """Drop everything up to ``through`` and remember it as the floor: ``FloorInstalled``."""
 
+    def abstain(self, reason: str) -> None:
+        """Record durably that no process that starts from this log may vote."""
+
 
 class StatePort(Protocol):
     """Whoever performs jobs on the state's disk."""

@@ -36,12 +36,15 @@ from .events import (
     Compacted,
     FloorInstalled,
     HandOver,
+    IdentityAnswered,
+    IdentityUnanswered,
     LinkDrained,
     LogFull,
     PeerArriving,
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    RefusedByPeer,
     Remembered,
     SlotAwaited,
     SlotDamaged,
@@ -67,6 +70,9 @@ class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
 RecordedEvent = (
     PeerOpened
     | Remembered
+    | RefusedByPeer
+    | IdentityAnswered
+    | IdentityUnanswered
     | PeerClosed
     | PeerArriving
     | PeerMessages

@@ -72,6 +72,8 @@ def report(node: Observed) -> NodeStatus:
         is_voter=is_voter,
         is_voting=replica.is_voting,
         is_doubted=bool(driver.following.doubts),
+        is_reformatted=driver.identity_check.is_reformatted,
+        awaited_peers=[node_name(peer) for peer in replica.standing.awaited_peers],
         is_storage_full=replica.is_storage_full,
         is_quota_full=replica.is_storage_full and _is_log_at_quota(node),
         is_address_space_full=driver.jobs.is_full and driver.jobs.is_address_space_full,

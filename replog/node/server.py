@@ -46,6 +46,7 @@ from .events import (
     StopApplying,
 )
 from .fence import Around
+from .identity_requests import IdentityRequests
 from .life import Origin, begin_life
 from .link_notes import LinkNotes
 from .links import Transport
@@ -121,6 +122,9 @@ class Node:
         self.recollections = Recollections(self, partial(_ask_memory, self.transport.trust))
         self.driver: Driver
         self.driver, self._entrance = self._begin_life(machine, recorder)
+        self._identity_requests = IdentityRequests(
+            identity, self.driver.identity_check, self.transport.trust, self.put_at_once
+        )
         self.address = config.bind or self.driver.following.reach.own_address  # empty: nobody says where it is
         self.doors.open(Admission(identity, config, memory, self.driver, self.transport.peer_links))
         own(self)
@@ -198,6 +202,7 @@ class Node:
                     self.state_port.run,
                     self.certificates.run,
                     self.recollections.run,
+                    self._identity_requests.run,
                     self.pulse.run,
                 ):
                     nursery.start_soon(self._work, task, name=task)

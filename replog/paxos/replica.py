@@ -10,7 +10,7 @@ vote as for anybody's).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
@@ -192,6 +192,17 @@ class Replica(Roles):
         self._standing.on_doubted(is_doubted=is_doubted)
         if is_doubted:
             self._leadership.step_down("it may have forgotten what it said")
+
+    def await_peers(self, peers: Sequence[NodeId]) -> None:
+        """Withhold the vote while ``peers`` may still report that this node was reformatted (P9)."""
+        self._standing.on_peers_awaited(peers)
+        if peers:
+            self._leadership.step_down("its directory may have been formatted anew")
+
+    def abstain(self, reason: str) -> None:
+        """Stop voting for the rest of this process's life (P9)."""
+        self._standing.on_distrusted(reason)
+        self._leadership.step_down(reason)
 
     def on_link_opened(self, peer: NodeId) -> None:
         """A link to ``peer`` is there; of a stranger's nothing is kept."""

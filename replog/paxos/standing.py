@@ -27,6 +27,8 @@ class Standing(Rising):
         self.incarnation = recovered.incarnation
         self._damaged_reason = recovered.damaged_reason
         self._is_doubted = False
+        self.awaited_peers: tuple[NodeId, ...] = ()
+        """The peers that this node must ask whether it was reformatted before it votes (P9)."""
         self._follow(recovered.membership)
         self.changed_at = BEFORE_LOG
         """The slot of the membership in force, or a later one that a state stood at; unknown after a start."""
@@ -66,7 +68,8 @@ class Standing(Rising):
 
     @property
     def _may_vote(self) -> bool:
-        return self.node in self.membership.voters and not (self.abstain_reason or self._is_doubted)
+        is_trusted = not (self.abstain_reason or self._is_doubted or self.awaited_peers)
+        return self.node in self.membership.voters and is_trusted
 
     @property
     def may_lead(self) -> bool:
@@ -85,6 +88,15 @@ class Standing(Rising):
     def on_doubted(self, *, is_doubted: bool) -> None:
         """Others may remember more of this node than it has; unlike what makes it abstain, that may pass (P9)."""
         self._is_doubted = is_doubted
+        self.is_voting = self._may_vote
+
+    def on_peers_awaited(self, peers: Sequence[NodeId]) -> None:
+        self.awaited_peers = tuple(peers)
+        self.is_voting = self._may_vote
+
+    def on_distrusted(self, reason: str) -> None:
+        """Abstain from now on, under every membership (P9)."""
+        self._damaged_reason = self.abstain_reason = reason
         self.is_voting = self._may_vote
 
     def on_membership(self, membership: Membership, slot: Slot) -> None:

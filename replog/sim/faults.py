@@ -20,6 +20,7 @@ from .link_faults import LinkFaults
 from .member_faults import MemberFaults
 from .network import Network
 from .process_faults import ProcessFaults
+from .volume_faults import VolumeFaults
 from .world import World
 
 
@@ -35,7 +36,8 @@ class Faults:
         self._disks = DiskFaults(ground)
         links = LinkFaults(ground)
         kinds = ProcessFaults(ground).kinds | links.kinds | self._disks.kinds
-        lasting_kinds = self._disks.lasting | links.lasting
+        self._volumes = VolumeFaults(ground, self._disks)
+        lasting_kinds = self._disks.lasting | links.lasting | {"majority_reformatted": self._volumes.reformat_majority}
         self._kinds = kinds | lasting_kinds
         random, lasting = ground.random, world.stream("faults that last")
         mix = [kind for kind in kinds if random.random() < 0.45]
@@ -57,8 +59,9 @@ class Faults:
     def _strike(self) -> None:
         if self._ground.is_over:
             return
-        kind = self._random.choice(self._mix)
-        self._ground.count[kind] += self._kinds[kind]()
+        if not self._volumes.detached:  # the other faults judge what is survivable by the disks that are attached
+            kind = self._random.choice(self._mix)
+            self._ground.count[kind] += self._kinds[kind]()
         self.start()
 
     def revive(self) -> None:
@@ -75,6 +78,7 @@ class Faults:
     def end(self) -> set[NodeId]:
         """Heal a random majority, leave the rest broken; returns who is healed."""
         self._ground.is_over = True
+        self._volumes.reattach()
         healed = self._choose_healed()
         self._world.say(f"-- the faults end for {', '.join(node_name(node) for node in sorted(healed))}")
         self._network.heal_all()

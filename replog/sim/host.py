@@ -41,6 +41,8 @@ from .world import World
 
 MEASURED_EACH = 4
 """Flushes of the state between two looks at what is kept in memory."""
+REFORMATTED_INCARNATION = b"reformatted"
+"""The incarnation of nodes that were reformatted together. They have never met, so they accept each other."""
 
 
 def address_of(node: NodeId) -> str:
@@ -136,6 +138,18 @@ class Host:
     def is_foreign(self) -> bool:
         """Its disk was formatted anew under an old id: the others refuse it."""
         return self.disk.identity.incarnation != self.first_incarnation
+
+    def incarnation_of(self, peer: NodeId) -> bytes:
+        """Return the incarnation under which this node admits ``peer``."""
+        other = self.peers[peer]
+        if self.disk.identity.incarnation == other.disk.identity.incarnation == REFORMATTED_INCARNATION:
+            return REFORMATTED_INCARNATION
+        return other.first_incarnation
+
+    def knows(self, peer: NodeId, incarnation: bytes) -> bool:
+        """Return whether this node and this incarnation of ``peer`` admit each other."""
+        is_admitted = self.peers[peer].incarnation_of(self.node) == self.disk.identity.incarnation
+        return is_admitted and self.incarnation_of(peer) == incarnation
 
     def say(self, words: Callable[[], str]) -> None:
         if self.world.trace is not None:
@@ -296,6 +310,8 @@ class Host:
         now_s = self.world.now_s
         self._watch.on_turn(driver, now_s * self.clock_rate)
         self._busy_until_s = now_s + self.spent_s
+        if driver.identity_check.inquiries:
+            self.peer_links.ask_identity()
         if driver.is_due:
             self.count["turn_cut"] += self.spent_s >= self.options.node.turn_s_max
             self._is_turn_due = True
@@ -311,7 +327,7 @@ class Host:
         """A peer's message arrives; one from another incarnation than first known is refused (P9)."""
         if not self.is_up or life != self.life or self.network.is_cut(sender, self.node):
             return
-        if self.peers[sender].first_incarnation != incarnation or self.is_foreign:
+        if not self.knows(sender, incarnation):
             self.count["incarnation_refused"] += 1
             return
         told = self.checker.arrivals.get(type(message))

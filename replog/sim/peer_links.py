@@ -15,7 +15,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from ..node.events import PeerArriving, PeerMessages, Remembered
+from ..node.events import IdentityAnswered, IdentityUnanswered, PeerArriving, PeerMessages, RefusedByPeer, Remembered
+from ..node.identity_requests import RETRY_INTERVAL_S
 from ..node.message_checks import Horizon
 from ..node.reach import Way
 from ..paxos.ballot import NodeId, node_name
@@ -45,6 +46,7 @@ class SimPeers:
         """Whom this end dials, at once or after a while."""
         self._received: defaultdict[NodeId, int] = defaultdict(int)
         self._horizon: Horizon | None = None
+        self._identity_requests: set[NodeId] = set()
 
     # --- ``driver.PeerPort`` ---
 
@@ -172,7 +174,11 @@ class SimPeers:
             return
         is_there = far.is_up and not far.is_paused and far.address in self._ways[peer].addresses
         is_answered = is_there and host.network.can_connect(host.node, peer) and self.meets(far)
-        if not is_answered or host.is_paused or host.is_foreign or far.is_foreign:
+        if is_there and not host.is_paused and host.network.can_connect(host.node, peer):
+            for one, other in ((host, far), (far, host)):
+                if other.incarnation_of(one.node) != one.disk.identity.incarnation:
+                    one.put(RefusedByPeer(other.node, other.address, is_about_incarnation=True))
+        if not is_answered or host.is_paused or not host.knows(peer, far.disk.identity.incarnation):
             self._dial_later(peer)
             return
         host.say(lambda: f"-- {node_name(host.node)} dials {node_name(peer)}")
@@ -193,6 +199,33 @@ class SimPeers:
             host.put(Remembered(peer, self.remembered_by(peer), host.world.now_s - far.started_at_s))
         else:
             host.later(ASKED_EACH_S, self.ask_back, peer)
+
+    def ask_identity(self) -> None:
+        """Send a request for each open inquiry that has none in flight, as ``node.identity_requests`` does."""
+        host = self._host
+        for peer in host.driver.identity_check.inquiries:
+            if peer not in self._identity_requests:
+                self._identity_requests.add(peer)
+                host.later(host.network.weather.delay_s, self._answer_identity, peer)
+
+    def _answer_identity(self, peer: NodeId) -> None:
+        host, far = self._host, self._host.peers[peer]
+        is_listening = far.is_up and host.network.can_connect(host.node, peer)
+        if is_listening and not far.is_paused:
+            host.put(
+                IdentityAnswered(
+                    peer,
+                    responder=peer,
+                    incarnation=far.incarnation_of(host.node),
+                    is_removed=far.driver.replica.membership.was_removed(host.node),
+                    genesis=far.driver.genesis,
+                    uptime_s=host.world.now_s - far.started_at_s,
+                    is_authenticated=False,
+                )
+            )
+        else:
+            host.put(IdentityUnanswered(peer, is_listening))
+        host.later(RETRY_INTERVAL_S, self._identity_requests.discard, peer)
 
     def on_opened(self, peer: NodeId) -> None:
         """There is a new link."""

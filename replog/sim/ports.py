@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from ..errors import Damaged, StorageError, StorageFull
 from ..log.writer_turns import (
     SPACE_RETRY_S,
+    Abstention,
     Checkpoint,
     Floor,
     Last,
@@ -132,6 +133,10 @@ class SimLogPort:
             host.crash("between state and floor")
             raise Killed
         self._submit(Floor(through, membership, lambda: self._told.append(FloorInstalled(through))))
+
+    def abstain(self, reason: str) -> None:
+        self._host.count["reformat_detected"] += 1
+        self._submit(Abstention(reason))
 
     # --- the writer ---
 

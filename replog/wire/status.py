@@ -128,6 +128,8 @@ class NodeStatus:
     is_voter: whether the membership gives it a vote.
     is_voting: whether it uses that vote; one that can't trust its disk keeps silent (P9, P10).
     is_doubted: somebody says that it once had more; until that is settled it does not vote, and hears nobody (P9).
+    is_reformatted: it abstains because a peer knows it by another incarnation (P9).
+    awaited_peers: the peers that it must try before it votes, because it started with an empty log (P9).
     is_storage_full: it refuses new commands until there is room.
     is_quota_full: what has no room is its log, by `[log] bytes_max`, and not its disk.
     is_address_space_full: what has no room is its process, for a larger map of its state, and not its disk.
@@ -247,6 +249,8 @@ class NodeStatus:
     answers_ms: dict[str, float] = attrs.field(factory=dict)
     slow: list[SlowSlot] = attrs.field(factory=list)
     events: list[ToldEvent] = attrs.field(factory=list)
+    is_reformatted: bool = False
+    awaited_peers: list[str] = attrs.field(factory=list)
 
 
 def format_span(span_ms: float) -> str:

@@ -144,6 +144,9 @@ class DrivenNode:
     def install_floor(self, through: Slot, membership: Membership) -> None:
         raise AssertionError(f"no test here installs a state, and one at slot {through} was swapped in")
 
+    def abstain(self, reason: str) -> None:
+        self.log.abstain(reason)
+
     def perform(self, job: Job) -> None:
         if self.held is not None:
             self.held.append(job)

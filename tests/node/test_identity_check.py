@@ -1,0 +1,132 @@
+"""The decisions of a node that may have been reformatted, on a core without sockets or clocks."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+import structlog
+from crc32c import crc32c
+
+from replog.node.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
+from replog.node.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.reach import Reach
+from replog.node.reconcile import reconcile
+from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.options import PaxosOptions
+from replog.paxos.replica import Replica
+from replog.sim.disk import SimLogStore
+
+N1, N2, N3, N4 = map(NodeId, (1, 2, 3, 4))
+FOUNDERS = Membership(1, (N1, N2, N3))
+
+
+class Founder:
+    """Node n2, started at time 0."""
+
+    def __init__(self, *, has_voted: bool = False) -> None:
+        self.log = SimLogStore(bytes(16), N2, b"new", FOUNDERS)
+        if has_voted:
+            self.log.write([LogWrite(Ballot(1, N1), (), None)])
+        self.genesis = b"ours" if has_voted else b""
+        self.start()
+
+    def start(self) -> None:
+        self.replica = Replica(
+            node=N2,
+            options=PaxosOptions(),
+            recovered=reconcile(self.log, BEFORE_LOG, BEFORE_LOG),
+            random=random.Random(1),
+            checksum=crc32c,
+            now_s=0.0,
+            time_ms=0,
+        )
+        reach = Reach(N2, {node: f"n{node}:1" for node in FOUNDERS.voters}, FOUNDERS)
+        self.check = IdentityCheck(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
+
+    def hears(self, peer: NodeId, **facts: Any) -> None:
+        usual = {"incarnation": b"", "is_removed": False, "genesis": b"", "uptime_s": 1.0, "is_authenticated": False}
+        self.check.on_answered(IdentityAnswered(peer, **({"responder": peer} | usual | facts)), 2.0)
+
+    def is_refused_by(self, peer: NodeId) -> None:
+        self.check.on_refused(RefusedByPeer(peer, "elsewhere:1", is_about_incarnation=True), 2.0)
+
+
+def test_an_empty_log_votes_once_every_founder_has_answered() -> None:
+    node = Founder()
+    node.hears(N3)
+    assert not node.replica.is_voting
+    node.hears(N1, incarnation=b"new")
+    assert node.replica.is_voting
+
+
+@pytest.mark.parametrize(("is_listening", "wait_s"), [(False, UNREACHABLE_WAIT_S), (True, UNRESPONSIVE_WAIT_S)])
+def test_a_silent_founder_is_tried_for_a_bounded_time(is_listening: bool, wait_s: float) -> None:
+    node = Founder()
+    node.hears(N3)
+    node.check.on_unanswered(IdentityUnanswered(N1, is_listening), wait_s - 0.1)
+    assert not node.replica.is_voting
+    node.check.on_unanswered(IdentityUnanswered(N1, is_listening), wait_s)
+    assert node.replica.is_voting
+
+
+@pytest.mark.parametrize(
+    "facts", [{"incarnation": b"old"}, {"incarnation": b"old", "responder": N4}, {"is_removed": True}]
+)
+def test_a_confirmed_reformatting_survives_a_restart(facts: dict[str, Any]) -> None:
+    node = Founder()
+    node.hears(N3)
+    node.hears(N1, **facts)
+    assert not node.replica.is_voting
+    node.start()
+    assert node.check.is_reformatted
+    assert not node.replica.is_voting
+
+
+def test_a_refusal_that_the_peer_does_not_confirm_changes_nothing() -> None:
+    node = Founder(has_voted=True)
+    node.is_refused_by(N1)
+    node.is_refused_by(N4)
+    assert {peer: inquiry.addresses for peer, inquiry in node.check.inquiries.items()} == {N1: ("n1:1",)}
+    assert node.replica.is_voting
+    node.hears(N1, incarnation=b"new", genesis=b"ours")
+    assert node.replica.is_voting
+    assert not node.check.inquiries
+
+
+@pytest.mark.parametrize(("genesis", "votes"), [(b"ours", False), (b"theirs", True), (b"", True)])
+def test_only_a_peer_with_the_same_history_stops_a_node_with_data(genesis: bytes, votes: bool) -> None:
+    node = Founder(has_voted=True)
+    node.is_refused_by(N1)
+    node.hears(N1, incarnation=b"old", genesis=genesis, uptime_s=100.0)
+    assert node.replica.is_voting is votes
+
+
+@pytest.mark.parametrize(("uptime_s", "votes"), [(100.0, False), (1.0, True)])
+def test_a_peer_that_ran_before_the_empty_start_stops_a_new_history(uptime_s: float, votes: bool) -> None:
+    node = Founder()
+    node.hears(N1)
+    node.hears(N3)
+    node.genesis = b"ours"
+    node.is_refused_by(N1)
+    node.hears(N1, incarnation=b"old", genesis=b"theirs", uptime_s=uptime_s)
+    assert node.replica.is_voting is votes
+
+
+@pytest.mark.parametrize(
+    ("genesis", "is_authenticated", "is_permanent"),
+    [(b"", False, True), (b"ours", True, True), (b"ours", False, False)],
+)
+def test_an_unknown_member_is_asked_at_the_address_it_gives(
+    genesis: bytes, is_authenticated: bool, is_permanent: bool
+) -> None:
+    node = Founder()
+    node.genesis = genesis
+    node.is_refused_by(N4)
+    node.hears(N4, incarnation=b"old", genesis=b"theirs", uptime_s=100.0, is_authenticated=is_authenticated)
+    assert node.check.is_reformatted
+    node.start()
+    assert node.check.is_reformatted is is_permanent

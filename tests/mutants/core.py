@@ -434,10 +434,20 @@ MUTANTS = (
         (
             Change(
                 "sim/host.py",
-                "if self.peers[sender].first_incarnation != incarnation or self.is_foreign:",
+                "if not self.knows(sender, incarnation):",
                 "if False:",
             ),
         ),
+    ),
+    Mutant(
+        "an empty log votes before it has tried the founders",
+        19,
+        (Change("node/identity_check.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
+    ),
+    Mutant(
+        "a node that is known by another incarnation votes",
+        19,
+        (Change("node/identity_check.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
         "a node whose disk was set back votes",
@@ -449,7 +459,7 @@ MUTANTS = (
         40,
         (
             Change("node/following.py", "if not self.doubts:\n            for", "if True:\n            for"),
-            Change(STANDING, "not (self.abstain_reason or self._is_doubted)", "not self.abstain_reason"),
+            Change(STANDING, " or self._is_doubted or ", " or "),
         ),
     ),
     Mutant(
@@ -886,7 +896,7 @@ MUTANTS = (
         (
             Change(
                 STANDING,
-                "return self.node in self.membership.voters and not (self.abstain_reason or self._is_doubted)",
+                "return self.node in self.membership.voters and is_trusted",
                 "return self.node in self.membership.voters",
             ),
         ),

@@ -41,6 +41,8 @@ SUBMITTED = Place("wire/client_messages.py", ("tests/codec/test_submissions.py",
 NOTES = Place("node/link_notes.py", ("tests/node/test_link_notes.py",))
 ADMISSION = Place("node/admission.py", ("tests/node/test_lineage.py",))
 FOLLOWED = Place("client/follow.py", ("tests/client/test_following.py",))
+IDENTITY = Place("node/identity_check.py", ("tests/node/test_identity_check.py",))
+SURVEY = Place("client/survey.py", ("tests/cli/test_reformatted_majority.py",))
 JOINING = Place("joining/directories.py", ("tests/node/test_lineage.py",))
 
 
@@ -49,6 +51,12 @@ def _planted(place: Place, name: str, old: str, new: str) -> Mutant:
 
 
 MUTANTS = (
+    _planted(IDENTITY, "a reformatted node votes after a restart", "        if is_permanent:", "        if False:"),
+    _planted(IDENTITY, "a paused founder counts as unreachable", "if event.is_listening else", "if False else"),
+    _planted(
+        IDENTITY, "a leftover of another cluster stops a node", " and self._is_about_this_history(event, now_s)", ""
+    ),
+    _planted(SURVEY, "reformatted nodes outvote the node with the data", " if status.chosen_through]", "]"),
     _planted(GRAPH, "a link that one end hears is a link", "{node: why for node, why in told.items() if why}", "{}"),
     _planted(
         GRAPH,

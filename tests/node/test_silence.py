@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from replog.node.silence import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
-from replog.wire.codec import Kind, Welcome, encode_frame
+from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.link import Link
 
 from .stage import DEADLINE_S, ROOT_HOST, Member, eventually, stage
@@ -119,8 +119,11 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
     plain = socket.socket(fileno=stream.socket.detach())
     link = Link(plain, ANYTHING)
     with trio.fail_after(DEADLINE_S):
-        ((kind, _), *_) = await link.receive()
+        ((kind, payload), *_) = await link.receive()
     assert kind is Kind.HELLO
+    if not decode_payload(kind, payload, Hello).node:  # a founder's status request, not a peer link
+        link.close()
+        return await accepted(listener, member)
     own = hello_of(member)
     link.write(encode_frame(Kind.WELCOME, Welcome(own.cluster, own.node, own.incarnation, terms=own.terms)))
     return link

@@ -33,6 +33,7 @@ FAULTS = {
     # membership
     "change_members", "members_changed", "member_added", "member_promoted", "member_removed", "witness_added",
     "witness_promoted", "rejoined", "removed_node_ended", "client_read_refused_no_state",
+    "majority_reformatted", "reformat_detected",
     # journals
     "journal_replayed", "journal_torn", "journal_damaged", "journal_switched", "journal_not_made", "checkpoint_cut",
     # clocks

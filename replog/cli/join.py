@@ -203,7 +203,7 @@ async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
         joined = _Joined(*found)
         there = await carry_out(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
         joined = attrs.evolve(joined, members=there.after)  # given again, the address may be another one
-        if not await _answers(joined):
+        if not await _answers(joined, deadline):
             _say_how_to_start(joined, wanted.directory)
         return joined if is_learner else await _let_vote(client, joined, wanted, deadline)
 
@@ -233,7 +233,7 @@ async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog rejoin") as client:
         members = await ask_members(client, deadline)
-        sight = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s))
+        sight = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
         status = await client.status(timeout=deadline.left_s)
         joined = _sound_member(wanted.directory, members, status, sight.statuses.values())
         if joined is not None:
@@ -249,7 +249,7 @@ async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
             is_learner = is_learner or not found.was_voter
             was = found.was if found.was in found.members.voters else ""
             note(f"{joined.name} is what {found.was} was, and goes on where that stood.")
-        if not await _answers(joined):
+        if not await _answers(joined, deadline):
             own = f" and {joined.name}'s certificate under [tls]" if _is_encrypted() else ""
             note(f"Start it, with the configuration file that it had{own}; its name is {joined.name}.")
         if is_learner:
@@ -306,13 +306,14 @@ async def _let_vote(client: Client, joined: _Joined, wanted: _Wanted, deadline: 
     return attrs.evolve(joined, members=change.after, gone=change.wipeable)
 
 
-async def _answers(joined: _Joined) -> bool:
+async def _answers(joined: _Joined, deadline: Deadline) -> bool:
     """Whether it runs already."""
     from replog.client import ask_status
 
     address = joined.members.addresses.get(joined.name, "")
     try:
-        return (await ask_status(address, timeout=1.0)).incarnation == joined.identity.incarnation.hex()
+        status = await ask_status(address, timeout=min(1.0, deadline.left_s / 2))
+        return status.incarnation == joined.identity.incarnation.hex()
     except Unavailable:
         return False
 

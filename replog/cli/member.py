@@ -6,6 +6,7 @@ done when two people ask at once, is ``replog.joining.plans``.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Annotated
 
@@ -30,7 +31,7 @@ from replog.joining.plans import (
 from replog.paxos.ballot import node_name, parse_node
 from replog.wire.addresses import check_member_address
 
-from .member_waits import CATCH_UP_S, LOOK_S, Deadline, ask_members, wait_until_near
+from .member_waits import CATCH_UP_S, LOOK_S, Deadline, ask_members, look_timeout_s, wait_until_near
 
 if TYPE_CHECKING:
     from replog.client import Client, Members
@@ -55,20 +56,22 @@ CHANGE_S = 30.0
 # --- the commands ---
 
 
-def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 2.0, json: AsJson = False) -> None:
+def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0, json: AsJson = False) -> None:
     """Show who belongs to the cluster, as its log says it: version, roles, addresses, and who abstains."""
     import trio
 
     from replog.client.survey import survey
 
     async def look() -> tuple[Members, ClusterReport]:
+        deadline = Deadline.in_seconds(timeout)
+        report = await survey(endpoints, timeout_s=timeout / 4)  # a survey may ask a hanging node twice
         async with _client(endpoints) as client:
+            members = await client.members(is_stale=True, timeout=deadline.left_s)
             try:
-                members = await client.members(timeout=timeout)
+                members = await client.members(timeout=deadline.left_s)
             except Unavailable:
-                members = await client.members(is_stale=True, timeout=timeout)
                 note("nobody leads, so this may be out of date")
-        return members, await survey(endpoints, timeout_s=timeout)
+        return members, report
 
     members, report = trio.run(look)
     if json:
@@ -197,26 +200,19 @@ def set_address(
         raise ConfigError("who has moved, and where to? Write n2=10.0.0.9:7101.")
     if "" in addresses:
         raise ConfigError(f"whose address is {addresses['']}? Write n2={addresses['']}.")
-    if not (unchecked or dry_run):
-        for name, address in addresses.items():
-            _check_answers(name, address)
-
-    _run(moving(addresses), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json)
+    checked = {} if unchecked or dry_run else addresses
+    _run(moving(addresses), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json, checked=checked)
 
 
-def _check_answers(name: str, address: str) -> None:
-    import trio
-
+async def _check_answers(name: str, address: str, deadline: Deadline) -> None:
     from replog.client import ask_status
 
-    async def ask() -> str:
-        try:
-            found = (await ask_status(address)).node
-        except ReplogError as error:
-            return str(error)
-        return "" if found == name else f"{found} answers at {address}."
-
-    if why_not := trio.run(ask):
+    try:
+        found = (await ask_status(address, timeout=min(LOOK_S, deadline.left_s))).node
+        why_not = "" if found == name else f"{found} answers at {address}."
+    except ReplogError as error:
+        why_not = str(error)
+    if why_not:
         raise Refused(
             f"{name} does not answer at {address}: {why_not} Start it there first, with this address in its own "
             "configuration; or say --unchecked, if only this machine can't reach it."
@@ -245,10 +241,11 @@ def wait(
     name = _node(node)
 
     async def look() -> MemberReport:
-        report = await survey(endpoints, timeout_s=LOOK_S)
+        deadline = Deadline.in_seconds(timeout)
+        report = await survey(endpoints, timeout_s=look_timeout_s(timeout))
         if report.leader and name not in (*report.membership.voters, *report.membership.learners):
             raise Refused(f"{name} is no member, so there is nothing to wait for; `replog member list` shows who is.")
-        return await wait_until_near(name, endpoints, timeout)
+        return await wait_until_near(name, endpoints, deadline.left_s)
 
     seen = trio.run(look)
     with done():
@@ -276,8 +273,12 @@ def _run(
     is_dry_run: bool,
     is_json: bool,
     awaited: tuple[str, ...] = (),
+    checked: Mapping[str, str] = {},
 ) -> None:
-    """Ask for the planned change; print what came of it."""
+    """Ask for the planned change; print what came of it.
+
+    The nodes in ``awaited`` must catch up first. The nodes in ``checked`` must answer at the given addresses.
+    """
     import trio
 
     if if_version is not None and if_version < 1:
@@ -285,11 +286,13 @@ def _run(
 
     async def change() -> Change:
         deadline = Deadline.in_seconds(timeout_s)
+        for node, address in checked.items():
+            await _check_answers(node, address, deadline)
         async with _client(endpoints) as client:
             members = await ask_members(client, deadline)
             for node, address in plan(members).addresses.items():  # what can't be meant is said before any wait
                 if node not in members.addresses:
-                    await check_vacant(node, address, members)
+                    await check_vacant(node, address, members, timeout_s=deadline.left_s)
             for newcomer in () if is_dry_run else awaited:
                 await wait_until_near(newcomer, endpoints, deadline.left_s)
             changed = await carry_out(

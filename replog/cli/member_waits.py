@@ -36,6 +36,11 @@ NEAR_SLOTS = 256
 NEAR_LOOKS = 2
 
 
+def look_timeout_s(timeout_s: float) -> float:
+    """Return how long a survey waits for one node, so that two surveys fit into ``timeout_s`` if a node hangs."""
+    return min(LOOK_S, timeout_s / (3 * NEAR_LOOKS))
+
+
 @attrs.frozen
 class Deadline:
     """When a command gives up, whatever it waits for by then."""
@@ -48,8 +53,8 @@ class Deadline:
 
     @property
     def left_s(self) -> float:
-        """For the next question; a short one may always be asked."""
-        return max(1.0, self.at_s - trio.current_time())
+        """The seconds until the deadline, or 0 if it has passed."""
+        return max(0.0, self.at_s - trio.current_time())
 
 
 async def ask_members(client: Client, deadline: Deadline) -> Members:
@@ -66,20 +71,18 @@ async def ask_members(client: Client, deadline: Deadline) -> Members:
 
 async def wait_until_near(node: str, endpoints: tuple[str, ...], timeout_s: float) -> MemberReport:
     """Until it has applied nearly all there is; says meanwhile how far it is. Raises ``Unavailable``."""
-    deadline_s = trio.current_time() + timeout_s
-    looks = 0
-    with told_as_it_goes(f"waiting for {node}: ") as tell:
+    looks, situation = 0, "no node has answered yet"
+    with told_as_it_goes(f"waiting for {node}: ") as tell, trio.move_on_after(timeout_s):
         while True:
-            report = await survey(endpoints, timeout_s=LOOK_S)
+            report = await survey(endpoints, timeout_s=look_timeout_s(timeout_s))
             found = next((member for member in report.members if member.node == node and member.belongs), None)
             looks = looks + 1 if found is not None and is_near(found, report) else 0
             if found is not None and looks == NEAR_LOOKS:
                 return found
             situation = situation_of(node, found, report)
-            if trio.current_time() > deadline_s:
-                raise Unavailable(f"{node} has not caught up in {timeout_s:,.0f} s: {situation}.")
             tell(situation)
             await trio.sleep(POLL_S)
+    raise Unavailable(f"{node} has not caught up in {timeout_s:,.0f} s: {situation}.")
 
 
 def is_near(found: MemberReport, report: ClusterReport) -> bool:

@@ -3,7 +3,9 @@
 A change is decided by the order of the log: it is done when the Membership that is released with the version that the
 leader named is the one that was asked for, and not done when it is another's.
 
-Never: ask for a change again whose outcome is open.
+A leader that is deposed may drop the change that it proposed. The client then resubmits the change to the next leader.
+Every submission of one change names the version that it replaces (compare-and-set). So the log applies at most one of
+them, and none of them can undo a later change.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 import attrs
 
-from ..errors import ChangeRefused, ClusterReplaced, OutcomeUnknown, Unavailable
+from ..errors import ChangeRefused, OutcomeUnknown, Refused, Unavailable
 from ..paxos.ballot import NodeId, node_name
 from ..paxos.effects import NoChangeCode as Code
 from ..paxos.membership import Member
@@ -34,6 +36,10 @@ if TYPE_CHECKING:
 _Reply = TypeVar("_Reply", Status, TransferAnswer, ChangeMembersAnswer)
 
 LOST_TO_ANOTHER = "lost"
+
+_PROBE_TIMEOUT_S = 0.5
+"""How long the client first waits for a leader before it looks for a proposed change in the log again."""
+_ACCEPTED = ("", Code.NOTHING_TO_DO.value)
 
 REFUSAL_STEPS = {
     Code.NOT_LEADER: "ask again",
@@ -190,16 +196,17 @@ class MemberCalls:
         Unavailable: no leader, or no node, answered in time.
         """
         deadline_s = self._deadline_s(timeout)
-        version = 0
-        if not is_stale:  # members that there can't be: the leader says which version it has, and refuses
-            probe = ChangeMembersRequest(self._traffic.reads.take_id(), (), is_dry_run=True)
-            version = (await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)).version
+        version = 0 if is_stale else await self._leader_version(deadline_s)
         backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
         while True:
             found = await self._look(deadline_s)
             if found.version >= version:
                 return found
-            await anyio.sleep(backoff.next_s())
+            if not await _pause(backoff, deadline_s):
+                raise Unavailable(
+                    f"the leader has membership version {version}, but the connected node still has version "
+                    f"{found.version}; try again."
+                )
 
     async def change_members(
         self,
@@ -218,6 +225,9 @@ class MemberCalls:
         A newcomer is a learner first, under a name that was never used (``Members.next_node``), and may be a voter when
         it has caught up. A change that was made already is a success.
 
+        If a new leader has dropped the change, the client resubmits it. A resubmission never applies the change twice
+        and never undoes a later change.
+
         Parameters
         ----------
         voters, learners: all of them, by name, from the change on.
@@ -228,7 +238,7 @@ class MemberCalls:
         witnesses: newcomers that keep the log and no state, and so never lead; members that are ones stay ones.
         if_version: refuse, unless the members have this version.
         is_dry_run: change nothing; returns the members as they are if the change would not be refused.
-        timeout: seconds, for what stands in the way to pass and for the log to say so.
+        timeout: seconds for the whole call, including resubmissions.
 
         Raises
         ------
@@ -240,41 +250,86 @@ class MemberCalls:
         asked = wanted(voters, learners, addresses, incarnations, witnesses, if_version, is_dry_run=is_dry_run)
         deadline_s = self._deadline_s(timeout)
         backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
+        if if_version is None and not asked.is_dry_run:  # a lost connection repeats the request, too
+            asked = attrs.evolve(asked, if_version=await self._leader_version(deadline_s))
         question: Question | None = None
         while True:
             question = Question(asked.request(self._traffic.reads.take_id()), deadline_s, after=question)
             answer = await self._ask(question, ChangeMembersAnswer)
-            if not answer.code or answer.code == Code.NOTHING_TO_DO.value:
-                return await self._done(asked, answer.version, deadline_s, backoff)
-            if answer.code == Code.OTHER_VERSION.value and answer.version == asked.if_version + 1:
-                return await self._done(asked, answer.version, deadline_s, backoff)  # it may have been asked twice
+            if answer.code in _ACCEPTED:
+                return await self._await_version(asked, answer.version, deadline_s, backoff)
+            is_outdated = answer.code == Code.OTHER_VERSION.value
+            if is_outdated and question.is_doubtful and answer.version > asked.if_version:
+                return await self._await_version(asked, asked.if_version + 1, deadline_s, backoff)
+            if is_outdated and if_version is not None and answer.version == if_version + 1:
+                members = await self._await_members(asked, answer.version, deadline_s, backoff)
+                if asked.is_dry_run or asked.is_in(members):  # an earlier call made this change
+                    return members
+                raise _lost(answer.version)
+            may_rebase = is_outdated and if_version is None and not question.is_doubtful
+            if may_rebase:  # no leader has proposed this change, and the caller accepts any version
+                asked = attrs.evolve(asked, if_version=answer.version)
             pause_s = backoff.next_s()
-            if not answer.may_pass or anyio.current_time() + pause_s > deadline_s:
+            if not (answer.may_pass or may_rebase) or anyio.current_time() + pause_s > deadline_s:
                 told = f"the members are as before: {answer.reason}; {_step(answer.code)}."
                 raise question.refused(ChangeRefused(told, code=answer.code))
             await anyio.sleep(pause_s)
 
+    async def _leader_version(self, deadline_s: float) -> int:
+        """Return the leader's membership version, which it reports when it refuses a dry run without voters."""
+        probe = ChangeMembersRequest(self._traffic.reads.take_id(), (), is_dry_run=True)
+        return (await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)).version
+
     async def _look(self, deadline_s: float) -> Members:
         return members_of(await self._report(deadline_s))
 
-    async def _done(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
-        """The members of ``version``, if they are those that were asked for."""
-        proposed = f"members of version {version} were proposed, and are not seen in the log yet: look"
-        try:
-            while (members := await self._look(deadline_s)).version < version:
-                if anyio.current_time() > deadline_s:
-                    raise OutcomeUnknown.of_request(f"{proposed}.")
-                await anyio.sleep(backoff.next_s())
-        except (Unavailable, ClusterReplaced) as error:
-            raise OutcomeUnknown.of_request(f"{proposed}. {error}") from error
+    async def _await_version(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+        """Wait until ``version`` is chosen, and return the members if they are the requested ones."""
+        members = await self._await_members(asked, version, deadline_s, backoff)
         if asked.is_dry_run or asked.is_in(members):
             return members
         if members.version > version:
             raise OutcomeUnknown.of_request(
                 f"the members have version {members.version} by now: look whether {version} was this."
             )
-        told = f"not done: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
-        raise ChangeRefused(told, code=LOST_TO_ANOTHER)
+        raise _lost(version)
+
+    async def _await_members(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+        """Wait for members of at least ``version``, and resubmit the change whenever a leader has dropped it.
+
+        Every failure is ``OutcomeUnknown``, even a refusal: a later leader may still choose the first proposal.
+        """
+        proposed = f"members of version {version} were proposed, and are not seen in the log yet: look"
+        obstacle, probe_timeout_s = "", _PROBE_TIMEOUT_S
+        try:
+            while (members := await self._look(deadline_s)).version < version:
+                if not await _pause(backoff, deadline_s):
+                    raise OutcomeUnknown.of_request(f"{proposed}.{obstacle}")
+                if asked.is_dry_run or version != asked.if_version + 1:
+                    continue
+                try:
+                    answer = await self._resubmit(asked, min(deadline_s, anyio.current_time() + probe_timeout_s))
+                except (Unavailable, OutcomeUnknown):  # no leader answered; the log may have the change anyway
+                    probe_timeout_s *= 2
+                    continue
+                is_refused = answer.code not in (*_ACCEPTED, Code.CHANGE_OPEN.value, Code.OTHER_VERSION.value)
+                obstacle = f" The leader refuses to propose them again: {answer.reason}." if is_refused else ""
+                if is_refused and not answer.may_pass:
+                    raise OutcomeUnknown.of_request(f"{proposed}.{obstacle}")
+        except (Unavailable, Refused) as error:
+            raise OutcomeUnknown.of_request(f"{proposed}.{obstacle} {error}") from error
+        return members
+
+    async def _resubmit(self, asked: Wanted, deadline_s: float) -> ChangeMembersAnswer:
+        """Submit the change again if the leader's ballot has no proposal for it.
+
+        A dry run finds that out: a leader refuses it while a change is open. Dry runs stay out of the audit log.
+        """
+        probe = attrs.evolve(asked, is_dry_run=True).request(self._traffic.reads.take_id())
+        answer = await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)
+        if answer.code:
+            return answer
+        return await self._ask(Question(asked.request(self._traffic.reads.take_id()), deadline_s), ChangeMembersAnswer)
 
     async def _report(self, deadline_s: float) -> NodeStatus:
         """What the connected node says of itself. Raises ``Unavailable``, also where that can't be read."""
@@ -291,6 +346,17 @@ class MemberCalls:
 
     async def _ask(self, question: Question, wanted: type[_Reply]) -> _Reply:
         raise NotImplementedError
+
+
+async def _pause(backoff: Backoff, deadline_s: float) -> bool:
+    """Sleep until the next attempt or the deadline, whichever is first. Return whether time is left."""
+    await anyio.sleep_until(min(anyio.current_time() + backoff.next_s(), deadline_s))
+    return anyio.current_time() < deadline_s
+
+
+def _lost(version: int) -> ChangeRefused:
+    told = f"not done: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
+    return ChangeRefused(told, code=LOST_TO_ANOTHER)
 
 
 def _step(code: str) -> str:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import anyio
 import attrs
 
 from ..client import Client, Members
@@ -30,7 +31,7 @@ from ..paxos.effects import NoChangeCode as Code
 from ..paxos.lineage import Lineage
 from ..paxos.membership import Member, Membership
 from ..wire.status import NodeStatus
-from .plans import check_vacant
+from .plans import check_vacant, seconds_left
 
 TRIES_MAX = 5
 """So often it is asked for anew because the members changed meanwhile."""
@@ -45,7 +46,7 @@ async def join_directory(
     ----------
     directory: made if absent; empty, or formatted by this function before.
     address: where the others and clients will reach it, ``host:port``.
-    timeout_s: for each question to the cluster, in seconds.
+    timeout_s: seconds for the whole call.
     is_witness: it keeps the log and no state: it may vote, and never leads.
 
     Raises
@@ -55,12 +56,13 @@ async def join_directory(
     ChangeRefused, OutcomeUnknown, Unavailable: as of ``Client.change_members``.
     StorageError: it can't be written.
     """
+    deadline_s = anyio.current_time() + timeout_s
     for left in reversed(range(TRIES_MAX)):
-        members = await client.members(timeout=timeout_s)
-        status = await client.status(timeout=timeout_s)
+        members = await client.members(timeout=seconds_left(deadline_s))
+        status = await client.status(timeout=seconds_left(deadline_s))
         identity, is_new = _formatted(directory, status, members)
         try:
-            members = await _added(client, identity, address, members, timeout_s, is_witness=is_witness)
+            members = await _added(client, identity, address, members, deadline_s, is_witness=is_witness)
         except Refused as refused:
             if not _is_lost(refused) or not left:
                 if is_new:
@@ -132,10 +134,10 @@ def _membership(members: Members) -> Membership:
 
 
 async def _added(
-    client: Client, identity: Identity, address: str, members: Members, timeout_s: float, *, is_witness: bool
+    client: Client, identity: Identity, address: str, members: Members, deadline_s: float, *, is_witness: bool
 ) -> Members:
     name = node_name(NodeId(identity.node))
-    await check_vacant(name, address, members)
+    await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     if name in (*members.voters, *members.learners):
         known = members.incarnations.get(name, "")
         if known and known != identity.incarnation.hex():
@@ -151,11 +153,11 @@ async def _added(
             )
         return members
     asked = attrs.evolve(members, learners=(*members.learners, name))
-    return await _changed(client, identity, address, asked, timeout_s, is_witness=is_witness)
+    return await _changed(client, identity, address, asked, deadline_s, is_witness=is_witness)
 
 
 async def _changed(
-    client: Client, identity: Identity, address: str, asked: Members, timeout_s: float, *, is_witness: bool
+    client: Client, identity: Identity, address: str, asked: Members, deadline_s: float, *, is_witness: bool
 ) -> Members:
     """The members with a newcomer among the learners; ``asked``: voters and learners to be, with the version before.
 
@@ -171,12 +173,12 @@ async def _changed(
             incarnations={name: incarnation},
             witnesses=[name] if is_witness else (),
             if_version=asked.version,
-            timeout=timeout_s,
+            timeout=seconds_left(deadline_s),
         )
     except ChangeRefused as refused:
         if not _is_lost(refused):
             raise
-        members = await client.members(timeout=timeout_s)
+        members = await client.members(timeout=seconds_left(deadline_s))
         if members.incarnations.get(name) != incarnation:
             raise
         return members
@@ -213,7 +215,7 @@ async def rejoin_directory(
     ----------
     client: of the cluster, whose other members go on.
     address: where the others and clients will reach it, ``host:port``; empty: where they reached the old one.
-    timeout_s: for each question to the cluster, in seconds.
+    timeout_s: seconds for the whole call.
     is_witness: the new one keeps the log and no state; so it does anyway where the old one is a witness still.
 
     Raises
@@ -224,13 +226,14 @@ async def rejoin_directory(
     OutcomeUnknown, Unavailable: as of ``Client.change_members``.
     StorageError: it can't be read or written.
     """
+    deadline_s = anyio.current_time() + timeout_s
     with RejoiningDirectory(directory) as place:
         for left in reversed(range(TRIES_MAX)):
-            members, genesis = await _members_of(client, place, timeout_s)
+            members, genesis = await _members_of(client, place, deadline_s)
             if place.becoming is None or _is_taken(place.identity, members):
                 place.note(parse_node(members.next_node), _membership(members))
             try:
-                members = await _exchanged(client, place, address, members, timeout_s, is_witness=is_witness)
+                members = await _exchanged(client, place, address, members, deadline_s, is_witness=is_witness)
                 break
             except Refused as refused:
                 place.withdraw()
@@ -242,13 +245,13 @@ async def rejoin_directory(
     return Rejoined(identity=identity, members=members, was=node_name(becoming.was), was_voter=becoming.was_voter)
 
 
-async def _members_of(client: Client, place: RejoiningDirectory, timeout_s: float) -> tuple[Members, bytes]:
+async def _members_of(client: Client, place: RejoiningDirectory, deadline_s: float) -> tuple[Members, bytes]:
     """Those of the cluster that the directory belongs to, and with which batch it began, if the client's node knows.
 
     Raises ``Refused`` if the client speaks to another one.
     """
-    members = await client.members(timeout=timeout_s)
-    status = await client.status(timeout=timeout_s)
+    members = await client.members(timeout=seconds_left(deadline_s))
+    status = await client.status(timeout=seconds_left(deadline_s))
     check_cluster(place.path, place.owner, status)
     name = node_name(place.owner.node)
     if place.becoming is None and (status.node == name or status.links.get(name) == ""):
@@ -273,7 +276,7 @@ def _can_leave(voter: str, members: Members) -> bool:
 
 
 async def _exchanged(
-    client: Client, place: RejoiningDirectory, address: str, members: Members, timeout_s: float, *, is_witness: bool
+    client: Client, place: RejoiningDirectory, address: str, members: Members, deadline_s: float, *, is_witness: bool
 ) -> Members:
     """The members with the new name among the learners, and without the old one if the others can do without it."""
     becoming, identity = place.becoming, place.identity
@@ -286,11 +289,11 @@ async def _exchanged(
     address = address or members.addresses.get(was, "")
     if not address:
         raise Refused(f"the members know no address of {node_name(becoming.was)}: say where {name} is to be reached.")
-    await check_vacant(name, address, members)
+    await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(
         members,
         voters=tuple(voter for voter in members.voters if voter != was or not _can_leave(was, members)),
         learners=(*(learner for learner in members.learners if learner != was), name),
     )
     is_witness = is_witness or was in members.witnesses
-    return await _changed(client, identity, address, asked, timeout_s, is_witness=is_witness)
+    return await _changed(client, identity, address, asked, deadline_s, is_witness=is_witness)

@@ -8,8 +8,8 @@ Never: say that a node may be wiped before a quorum of those that are left knows
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 
 import anyio
 import attrs
@@ -19,6 +19,7 @@ from ..client.members import LOST_TO_ANOTHER
 from ..errors import ChangeRefused, ConfigError, OutcomeUnknown, Refused, Unavailable
 from ..paxos.ballot import parse_node
 from ..paxos.effects import NoChangeCode as Code
+from ..wire.status import NodeStatus
 
 LOOKS_MAX = 5
 """So often a change is asked for anew because the members changed meanwhile."""
@@ -71,6 +72,11 @@ class Change:
         return tuple(name for name in self.planned.gone if before.get(name) and before[name] not in taken)
 
 
+def seconds_left(deadline_s: float) -> float:
+    """Return the seconds until ``deadline_s`` on the event loop's clock, or 0 if it has passed."""
+    return max(0.0, deadline_s - anyio.current_time())
+
+
 async def carry_out(
     client: Client, plan: Planner, *, timeout_s: float, if_version: int | None = None, is_dry_run: bool = False
 ) -> Change:
@@ -78,7 +84,7 @@ async def carry_out(
 
     Parameters
     ----------
-    timeout_s: for what stands in the way to pass, in seconds.
+    timeout_s: seconds for the whole call.
     if_version: refuse instead, unless the members have this version.
     is_dry_run: change nothing, and wait for nothing to pass.
 
@@ -89,7 +95,7 @@ async def carry_out(
     """
     deadline_s = anyio.current_time() + timeout_s
     for left in reversed(range(LOOKS_MAX)):
-        before = await client.members(timeout=max(1.0, deadline_s - anyio.current_time()))
+        before = await client.members(timeout=seconds_left(deadline_s))
         planned = plan(before)
         if planned.is_so(before):
             return Change(before, before, planned)
@@ -101,28 +107,43 @@ async def carry_out(
                 witnesses=planned.witnesses,
                 if_version=if_version or before.version,
                 is_dry_run=is_dry_run,
-                timeout=1.0 if is_dry_run else max(1.0, deadline_s - anyio.current_time()),
+                timeout=min(1.0 if is_dry_run else math.inf, seconds_left(deadline_s)),
             )
         except ChangeRefused as refused:
             if if_version or not left or refused.code not in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER):
                 raise
             await anyio.sleep(_LOOK_AGAIN_S)
-        except OutcomeUnknown:  # others were quicker than the look at it: the next plan shows whether it was done
-            if if_version or not left or anyio.current_time() > deadline_s:
+        except OutcomeUnknown:  # planning again could apply the change twice, or undo a later one
+            if if_version or (found := await _members_if_done(client, plan, deadline_s)) is None:
                 raise
+            return Change(before, found, planned)
         else:
             return Change(before, after, planned)
     raise AssertionError(LOOKS_MAX)
 
 
-async def check_vacant(node: str, address: str, members: Members) -> None:
+async def _members_if_done(client: Client, plan: Planner, deadline_s: float) -> Members | None:
+    """Return the members if they already satisfy ``plan``, or None if they do not or the leader does not answer."""
+    try:
+        members = await client.members(timeout=seconds_left(deadline_s))
+        return members if plan(members).is_so(members) else None
+    except (Unavailable, Refused, ConfigError):
+        return None
+
+
+async def check_vacant(node: str, address: str, members: Members, *, timeout_s: float = math.inf) -> None:
     """Raise ``Refused`` if another member answers where ``node`` is to be: the log can't see that two names of a host
-    are one.
+    are one. Raise ``Unavailable`` if ``timeout_s`` seconds pass before the check ends.
     """
     try:
-        found = (await ask_status(address)).node
+        with anyio.fail_after(timeout_s):
+            found = (await ask_status(address)).node
     except Unavailable:
         return
+    except TimeoutError:
+        raise Unavailable(
+            f"the timeout ended while checking that no other member answers at {address}; allow more time."
+        ) from None
     if found != node and found in (*members.voters, *members.learners):
         raise Refused(f"{found} answers at {address}, so {node} can't be there: give it an address of its own.")
 
@@ -136,33 +157,35 @@ async def wait_until_retired(client: Client, change: Change, *, timeout_s: float
     """
     deadline_s = anyio.current_time() + min(timeout_s, RETIRED_S_MAX)
     version = change.after.version
-    while not await _is_led(client, version):
-        if anyio.current_time() > deadline_s:
+    status: NodeStatus | None = None
+    while True:
+        status = await _leader_status(client, deadline_s) or status
+        if status is not None and status.may_wipe_removed and status.membership_version >= version:
+            return
+        await anyio.sleep(min(_LOOK_AGAIN_S, seconds_left(deadline_s)))
+        if not seconds_left(deadline_s):
             names = " and ".join(change.planned.gone)
             raise OutcomeUnknown.of_request(
-                f"the members have version {version}, and {await _missing(client)}. If {names} runs, keep it running "
+                f"the members have version {version}, and {_missing(status)}. If {names} runs, keep it running "
                 "until replog status says that what was removed may be stopped."
             )
-        await anyio.sleep(_LOOK_AGAIN_S)
 
 
-async def _missing(client: Client) -> str:
+def _missing(status: NodeStatus | None) -> str:
     """What has not followed the change, in words."""
-    with suppress(Unavailable):
-        status = await client.status()
+    if status is not None:
         away = [name for name in status.voters if name not in status.witnesses and status.links.get(name)]
         if status.role == "leader" and status.witnesses and away:
             return f"{' and '.join(away)} has not followed them: bring it back, or replace it, too"
     return "no quorum of them has followed yet: `replog status` says who is away or behind"
 
 
-async def _is_led(client: Client, version: int) -> bool:
+async def _leader_status(client: Client, deadline_s: float) -> NodeStatus | None:
     try:
-        await client.members()  # which takes the client to whoever leads by now
-        status = await client.status()
-        return status.may_wipe_removed and status.membership_version >= version
+        await client.members(timeout=seconds_left(deadline_s))  # which takes the client to whoever leads by now
+        return await client.status(timeout=seconds_left(deadline_s))
     except Unavailable:
-        return False
+        return None
 
 
 # --- plans ---

@@ -26,7 +26,7 @@ from ..directory.formatting import CLUSTER_BYTES, path_of
 from ..directory.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from ..errors import ReplogError, Unavailable
 from ..joining import join_directory
-from ..joining.plans import carry_out, promoting, removing, wait_until_retired
+from ..joining.plans import carry_out, promoting, removing, seconds_left, wait_until_retired
 from ..paxos.ballot import NodeId, node_name, parse_node
 from ..paxos.membership import Membership
 from ..ports import free_ports, is_free
@@ -204,19 +204,20 @@ class LocalCluster:
         Unavailable: nobody leads, or the new node does not answer in time.
         ChangeRefused: it has not caught up in time.
         """
+        deadline_s = anyio.current_time() + timeout_s
         async with self.client(name="join") as client:
-            name = (await client.members(timeout=timeout_s)).next_node
+            name = (await client.members(timeout=seconds_left(deadline_s))).next_node
             address = f"127.0.0.1:{_port_for(name, self._base_port)}"
             self._ports.enter_context(hold_address(address))
             identity, _ = await join_directory(
-                client, self.folder / name, address, timeout_s=timeout_s, is_witness=is_witness
+                client, self.folder / name, address, timeout_s=seconds_left(deadline_s), is_witness=is_witness
             )
             self._members[identity.node] = address
             self._config_path(name).write_text(self._config_text(name), "utf-8")
             self._spawn(name)
-            await self._wait_until_answering(name, timeout_s=timeout_s)
+            await self._wait_until_answering(name, timeout_s=seconds_left(deadline_s))
             if not is_learner:
-                await carry_out(client, promoting(name), timeout_s=timeout_s)
+                await carry_out(client, promoting(name), timeout_s=seconds_left(deadline_s))
         return name
 
     async def remove(self, name: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
@@ -227,9 +228,10 @@ class LocalCluster:
         ChangeRefused: not so; the message says why.
         Unavailable, OutcomeUnknown: nobody leads those that are left in time; the node is as it was.
         """
+        deadline_s = anyio.current_time() + timeout_s
         async with self.client(name="remove") as client:
-            change = await carry_out(client, removing(name), timeout_s=timeout_s)
-            await wait_until_retired(client, change, timeout_s=timeout_s)
+            change = await carry_out(client, removing(name), timeout_s=seconds_left(deadline_s))
+            await wait_until_retired(client, change, timeout_s=seconds_left(deadline_s))
         await self.forget(name)
 
     async def forget(self, name: str) -> None:

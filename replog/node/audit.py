@@ -1,4 +1,4 @@
-"""Who has changed something about the cluster, and who was not let do it: two events that say nothing else.
+"""Who has changed something about the cluster, and who was not let do it: three events that say nothing else.
 
 What was done is told each time. What was not is told as seldom as everything that a stranger makes a node say
 (``link_notes``), with how many more there were. What somebody tries again and again counts once a second: else telling
@@ -27,6 +27,8 @@ class Audit:
         self._refused: set[tuple[str | int, str]] = set()
         """Who was refused what in this second."""
         self._second = 0
+        self.proposed_change: dict[str, Any] | None = None
+        """The log fields of the membership change that this node proposed and has not seen chosen."""
 
     def on_asked(self, caller: Caller, what: str, reason: str, **facts: Any) -> None:
         """An administrator's call, which is carried out unless there is a ``reason`` not to."""
@@ -34,6 +36,18 @@ class Audit:
             self.on_refused(caller, what, reason)
         else:
             self._log.info("audit_done", who=caller.who, what=what, other=caller.link.peer_address, **facts)
+
+    def on_change_proposed(self, caller: Caller, version: int) -> None:
+        """Log who asked for a membership change, so that the record survives if this node crashes."""
+        facts = {"who": caller.who, "what": "change_members", "other": caller.link.peer_address, "version": version}
+        self.proposed_change = facts
+        self._log.info("audit_proposed", **facts)
+
+    def on_change_chosen(self) -> None:
+        """Log the proposed membership change as done."""
+        assert self.proposed_change is not None
+        self._log.info("audit_done", **self.proposed_change)
+        self.proposed_change = None
 
     def on_state_read(self, caller: Caller) -> None:
         """Told once a link: a state is read in many pieces."""

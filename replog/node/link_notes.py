@@ -29,7 +29,7 @@ REASON_CHARACTERS_MAX: Final = 1_000
 """Of a reason in a line or a status: the words may be somebody else's, and he may have many."""
 OTHERS: Final = "others"
 """Whoever is not remembered."""
-EACH_TIME: Final = "audit_done"
+EACH_TIME: Final = frozenset({"audit_done", "audit_proposed"})
 
 
 @attrs.define(eq=False)
@@ -94,7 +94,7 @@ class LinkNotes:
             self.of_peer(what, peer, reason, is_warning=is_warning)
 
     def _say(self, say: Callable[..., object], event: str, facts: dict[str, Any]) -> None:
-        if "other" not in facts or event == EACH_TIME:
+        if "other" not in facts or event in EACH_TIME:
             say(event, **facts)
             return
         name = facts.get("claims", "") or facts.get("who", "")

@@ -298,7 +298,10 @@ class Serving:
         """At the end of a turn: before, the core may know of members, or of a leader, that the rest has yet to follow.
 
         Each report is made once, however many ask: it takes longer than anything else that is asked.
+        A membership change that this turn saw chosen is audited first, so no client sees an unaudited change here.
         """
+        if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
+            self._audit.on_change_chosen()
         if not self._status_asked:
             return
         asked, self._status_asked = self._status_asked, []
@@ -339,7 +342,10 @@ class Serving:
         else:
             told = ChangeMembersAnswer(message.request, version + (not message.is_dry_run))
         if not message.is_dry_run:
-            self._audit.on_asked(caller, "change_members", told.reason, version=told.version)
+            if refusal is None:
+                self._audit.on_change_proposed(caller, told.version)
+            else:
+                self._audit.on_refused(caller, "change_members", told.reason)
         self._clients.say(caller.link, told)
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:

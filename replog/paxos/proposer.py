@@ -70,6 +70,8 @@ class Proposer(Proposals):
         self.catch_up_through = BEFORE_LOG
         """While catching up: what must be learned before leading (P4)."""
         self.damaged_received_count = 0
+        self.last_change: tuple[Slot, Membership] | None = None
+        """The slot and the value of the last membership change that this node was asked for and proposed."""
         self.began_at_s = 0.0
         """When its ballot was begun."""
         self._reset()
@@ -196,6 +198,7 @@ class Proposer(Proposals):
         assert self.can_change_members, (self.role, self.stop_slot, self.chosen_through, self.barrier_slot)  # M1
         assert membership.follows(self._standing.membership), (membership, self._standing.membership)
         self.stop_slot = self._next_slot
+        self.last_change = self.stop_slot, membership
         self._propose_members(membership)
 
     def fill_window(self, time_ms: int) -> None:

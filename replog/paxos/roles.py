@@ -238,6 +238,14 @@ class Roles:
         return self._members.is_settled
 
     @property
+    def is_own_change_chosen(self) -> bool:
+        """Whether the membership in force is the one that ``change_members`` last proposed, in the same slot.
+
+        The slot tells this node's proposal from an equal one that a later leader was asked for.
+        """
+        return self._proposer.last_change == (self._standing.changed_at, self._standing.membership)
+
+    @property
     def established_at(self) -> Slot | None:
         """Where it leads and knows all that was chosen before its ballot, which ends here; None: it does not."""
         return self._proposer.barrier_slot if self._proposer.is_settled else None

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+import trio
+
+from replog.cli import member_waits
 from replog.cli.member_waits import is_near
 from replog.client.cluster_report import judge
+from replog.errors import Unavailable
 
 from .clusters import up
 
@@ -14,3 +19,18 @@ def test_who_needs_a_state_first_is_not_near() -> None:
     for applied_through, expected in ((0, False), (59, False), (60, True), (90, True)):
         newcomer = up(2, role="learner", is_voter=False, chosen_through=90, applied_through=applied_through)
         assert is_near(newcomer, judge([leader, newcomer], voter_count=1)) == expected
+
+
+async def test_a_hanging_survey_does_not_extend_the_timeout(
+    autojump_clock: trio.abc.Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The wait ends at its deadline on the virtual clock, and leaves later steps no extra time."""
+
+    async def hang(*_: object, **__: object) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(member_waits, "survey", hang)
+    deadline = member_waits.Deadline.in_seconds(3)
+    with trio.fail_after(3.01), pytest.raises(Unavailable):
+        await member_waits.wait_until_near("n4", ("a:1",), deadline.left_s)
+    assert deadline.left_s == 0

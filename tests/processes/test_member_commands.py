@@ -149,7 +149,7 @@ async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -
         words = ("join", str(tmp_path / "new"), "--address", address)
         first = await operator.fields(*words, "--learner")
         assert (first["node"], first["version"], first["is_voter"], first["address"]) == ("n4", 3, False, address)
-        done = await operator(*words, "--replace", "n3", "--timeout", "1")
+        done = await operator(*words, "--replace", "n3", "--timeout", "5")
         assert (done.code, f"does not answer at {address} (connection refused)" in done.err) == (3, True), done.err
         assert f'n4 = "{address}"' in done.err
         assert "n4 stays a learner; `replog member remove n4` takes it out again" in done.err
@@ -192,7 +192,7 @@ async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog)
         assert (sound["node"], sound["version"]) == ("n3", 1)
         await cluster.stop("n3")
         tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
-        done = await operator(*words, "--timeout", "1")
+        done = await operator(*words, "--timeout", "5")
         assert (done.code, "n4 is what n3 was" in done.err) == (3, True), done
         await cluster.start("n3")
         voting = await operator.fields(*words)
@@ -210,7 +210,7 @@ async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) 
         words = ("rejoin", str(cluster.data_dir("n2")))
         await cluster.stop("n2")
         tamper(cluster.data_dir("n2"), flip(PROMISE_KEY))
-        done = await operator(*words, "--timeout", "2")
+        done = await operator(*words, "--timeout", "5")
         assert (done.code, "n4 is what n2 was" in done.err) == (3, True), done
         listed = await operator.fields("member", "list")
         assert (listed["voters"], listed["learners"]) == (["n1", "n2", "n3"], ["n4"])
@@ -228,10 +228,10 @@ async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, mo
         operator = Operator(cluster, replog)
         await cluster.stop("n3")
         tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
-        told = (await operator("rejoin", str(cluster.data_dir("n3")), "--timeout", "1")).err
+        told = (await operator("rejoin", str(cluster.data_dir("n3")), "--timeout", "5")).err
         assert 0 < told.find("`replog cert node DIR n4`") < told.find("n4 is what n3 was")
         assert "the configuration file that it had and n4's certificate under [tls]" in told
-        told = (await operator("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--timeout", "1")).err
+        told = (await operator("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--timeout", "5")).err
         assert all(word in told for word in ("`replog cert node DIR n5`", "[tls]", 'key = "n5/tls.key"')), told
 
 

@@ -1,0 +1,42 @@
+"""A membership change survives the loss of the leader that proposed it, on real nodes over loopback."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from replog.joining import join_directory
+from replog.node.events import ChangeMembers
+from replog.node.following import Following
+from replog.node.sending import Sending
+from replog.paxos.effects import NoChange
+
+from .stage import DEADLINE_S, stage
+
+
+async def test_join_finishes_when_the_leader_is_cut_off_while_it_proposes(
+    tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No peer hears the first proposer again. Its clients stay connected to it."""
+    muted: list[Sending] = []
+    change, send = Following.change, Sending.send
+
+    def mute_first_proposer(following: Following, asked: ChangeMembers, *, is_dry_run: bool) -> NoChange | None:
+        refusal = change(following, asked, is_dry_run=is_dry_run)
+        if refusal is None and not is_dry_run and not muted:
+            muted.append(following._sending)
+        return refusal
+
+    def send_unless_muted(sending: Sending, *arguments: Any) -> None:
+        if sending not in muted:
+            send(sending, *arguments)
+
+    monkeypatch.setattr(Following, "change", mute_first_proposer)
+    monkeypatch.setattr(Sending, "send", send_unless_muted)
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        address = f"127.0.0.1:{unused_ports[0]}"
+        _, members = await join_directory(client, tmp_path / "new", address, timeout_s=DEADLINE_S)
+    assert muted
+    assert (members.version, members.learners) == (2, ("n4",))

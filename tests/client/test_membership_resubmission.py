@@ -22,8 +22,6 @@ from replog.joining.plans import Change, carry_out, moving, removing, wait_until
 from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 THREE, TWO = ("n1", "n2", "n3"), ("n1", "n2")
 
 
@@ -97,7 +95,9 @@ class Cluster(MemberCalls):
 
 
 @pytest.mark.parametrize("if_version", [None, 1])
-async def test_a_dropped_change_is_resubmitted_against_the_same_version(if_version: int | None) -> None:
+async def test_a_dropped_change_is_resubmitted_against_the_same_version(
+    autojump_clock: trio.abc.Clock, if_version: int | None
+) -> None:
     """Two leaders drop it and the third chooses it."""
     cluster = Cluster()
     cluster.on_proposed = lambda request: len(cluster.proposals) == 3 and cluster.choose(request)
@@ -106,7 +106,7 @@ async def test_a_dropped_change_is_resubmitted_against_the_same_version(if_versi
     assert [request.if_version for request in cluster.proposals] == [1, 1, 1]
 
 
-async def test_an_open_change_is_not_resubmitted() -> None:
+async def test_an_open_change_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
     """Its ballot still stands."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: setattr(cluster, "is_change_open", True)
@@ -115,7 +115,7 @@ async def test_an_open_change_is_not_resubmitted() -> None:
     assert len(cluster.proposals) == 1
 
 
-async def test_a_change_that_lost_its_version_is_not_resubmitted() -> None:
+async def test_a_change_that_lost_its_version_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
     """The other operator's change stays."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: cluster.change_to(("n2", "n3"))
@@ -124,7 +124,9 @@ async def test_a_change_that_lost_its_version_is_not_resubmitted() -> None:
     assert (caught.value.code, cluster.version, cluster.voters) == ("lost", 2, ("n2", "n3"))
 
 
-async def test_a_request_repeated_on_a_new_connection_does_not_undo_a_later_change() -> None:
+async def test_a_request_repeated_on_a_new_connection_does_not_undo_a_later_change(
+    autojump_clock: trio.abc.Clock,
+) -> None:
     """The change is chosen, its answer is lost, and another operator reverts it."""
     cluster = Cluster()
     cluster.is_next_answer_lost = True
@@ -139,7 +141,7 @@ async def test_a_request_repeated_on_a_new_connection_does_not_undo_a_later_chan
     assert (len(cluster.proposals), cluster.version) == (1, 3)
 
 
-async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again() -> None:
+async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again(autojump_clock: trio.abc.Clock) -> None:
     """Another operator has moved the node since."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: (cluster.change_to(THREE), cluster.change_to(THREE))
@@ -149,7 +151,7 @@ async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again() -> None
 
 
 @pytest.mark.parametrize("code", ["no_quorum", "address_taken"])
-async def test_a_refused_resubmission_leaves_the_outcome_unknown(code: str) -> None:
+async def test_a_refused_resubmission_leaves_the_outcome_unknown(autojump_clock: trio.abc.Clock, code: str) -> None:
     """A later leader may still choose the first proposal. The error gives the leader's reason."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: setattr(cluster, "refusal", code)
@@ -157,7 +159,7 @@ async def test_a_refused_resubmission_leaves_the_outcome_unknown(code: str) -> N
         await cluster.change_members(TWO)
 
 
-async def test_members_gives_up_on_a_node_that_stays_behind() -> None:
+async def test_members_gives_up_on_a_node_that_stays_behind(autojump_clock: trio.abc.Clock) -> None:
     """The node answers every status request at once, with an old version."""
     cluster = Cluster()
     cluster.version, cluster.status_lag, cluster.delay_s = 2, 1, 0.0
@@ -180,7 +182,7 @@ CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
 @pytest.mark.parametrize("delay_s", [0.001, 0.7, 1.4, 100.0])
 @pytest.mark.parametrize("call", CALLS)
 async def test_the_timeout_covers_the_whole_call(
-    call: str, delay_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: trio.abc.Clock, call: str, delay_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader has no quorum and answers quickly, slowly or never. The new node's address never answers."""
 

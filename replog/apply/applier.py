@@ -54,6 +54,7 @@ from .session_door import SessionDoor
 from .sessions import SessionOptions, Sessions
 from .state_access import StagedState
 from .submissions import Commands, MalformedSubmission, SessionSettings, decode_submission
+from .tracebacks import TracebackLog
 
 BYTES_A_KEY = 1024
 
@@ -72,8 +73,10 @@ class Applier:
         options: SessionOptions | None = None,
         *,
         node_log: Any = log,
+        tracebacks: TracebackLog | None = None,
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
+        self._tracebacks = tracebacks
         self._reading = Reading(store)
         meta = read_meta(store)
         self.applied_through, self.log_time_ms = meta.applied_through, meta.log_time_ms
@@ -92,7 +95,7 @@ class Applier:
         options = options or SessionOptions()
         self._sessions = Sessions(read_settings(store, options).over(options), _stored_sessions(store))
         self._door = SessionDoor(self._sessions, SessionSettings.of(options), self.restored, store)
-        self._loop = CommandLoop(machine, store, StagedState(store), self._digest, self._sessions)
+        self._loop = CommandLoop(machine, store, StagedState(store), self._digest, self._sessions, tracebacks)
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
@@ -155,6 +158,8 @@ class Applier:
         except BaseException as error:
             self._failure = error
             raise
+        if self._tracebacks is not None and self._tracebacks.pending:
+            self._tracebacks.flush()
         if not is_done:
             return None
         self._under_way, self.is_inside_slot = None, False
@@ -289,7 +294,14 @@ class Applier:
         """Answer a read from the state as it stands; what the state machine raises goes to the asker."""
         self._refuse_after_failure()
         assert self._under_way is None, "a read inside a slot would see a part of it"
-        return self._reading.read(lambda view: self._machine.query(view, request))
+        limit = fixed_stack.get_limit()
+        try:
+            return self._reading.read(lambda view: self._machine.query(view, request))
+        except BaseException as error:
+            if self._tracebacks is not None:
+                fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
+                self._tracebacks.log_query(error)
+            raise
 
     def violations(self) -> list[str]:
         """What must never be and is, as the state machine sees it."""

@@ -38,6 +38,7 @@ from .limits import (
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from .sessions import Kept, Session, Sessions
 from .state_access import StagedState
+from .tracebacks import Trace, TracebackLog, capture
 
 Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
@@ -121,6 +122,7 @@ class CommandLoop:
     Parameters
     ----------
     sessions: those that the commands are of.
+    tracebacks: receives the traceback of each failed command; None captures none.
     """
 
     def __init__(
@@ -130,6 +132,7 @@ class CommandLoop:
         state: StagedState,
         digest: RunningDigest,
         sessions: Sessions,
+        tracebacks: TracebackLog | None = None,
     ) -> None:
         self._machine = machine
         self._store = store
@@ -138,6 +141,7 @@ class CommandLoop:
         self._is_state_kept = False
         self._digest = digest
         self._sessions = sessions
+        self._tracebacks = tracebacks
         self.unflushed_bytes = 0
         """What was written and no flush has set aside yet, as far as it was counted."""
         self.commands_applied = 0
@@ -173,7 +177,7 @@ class CommandLoop:
         context, first_offset, held = self._context, offset, getrefcount(self.state)
         limit = self._limit = get_limit()
         above = limit + 1
-        failure: tuple[bytes, type[BaseException]] | None = None
+        failure: tuple[bytes, type[BaseException], Trace | None] | None = None
         for payload in payloads:
             try:
                 reply = apply(state, Command(payload, slot, offset, number, time_ms))
@@ -181,8 +185,9 @@ class CommandLoop:
                     _refuse_reply(reply)
             except BaseException as error:
                 set_limit(above)  # it may have left too little to call anything, and more besides
+                trace = self._capture(error, slot)
                 _forget_frames(error, None)  # and no memory: an error in here would then never end
-                failure = error_text(error, FAILURE_BYTES_MAX), type(error)  # its __class__ may raise
+                failure = error_text(error, FAILURE_BYTES_MAX), type(error), trace  # its __class__ may raise
                 break
             has_left_something = context or get_limit() != limit or get_digits() != DIGITS
             if has_left_something:
@@ -217,7 +222,13 @@ class CommandLoop:
             self._is_state_kept = getrefcount(self.state) != held
         return offset - first_offset
 
-    def _fail(self, session: Session, run: SlotRun, offset: int, text: bytes, kind: type[BaseException]) -> int:
+    def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
+        """Capture the traceback if this node logs the failures of the slot."""
+        return capture(error) if self._tracebacks is not None and self._tracebacks.covers(slot) else None
+
+    def _fail(
+        self, session: Session, run: SlotRun, offset: int, text: bytes, kind: type[BaseException], trace: Trace | None
+    ) -> int:
         """Undo what the command at this place has done, and keep its error's text as its reply.
 
         Returns how many commands are done by that: 0 if it is to be run again. A lack of memory may have been the
@@ -238,6 +249,8 @@ class CommandLoop:
         if issubclass(kind, _OF_THE_MOMENT) and self._run_again != (run.slot, offset):
             self._run_again = (run.slot, offset)
             return 0
+        if trace is not None and self._tracebacks is not None:
+            self._tracebacks.add_command(trace, run.slot, offset)
         run.failed.append(len(run.replies))
         run.replies.append(text)
         run.weight += FAILURE_BYTES_MAX

@@ -17,10 +17,12 @@ from cyclopts import Parameter
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber
 from replog.cli_kit.printing import note, print_json, print_line, print_text, stdout_console, typed
+from replog.cli_kit.shown import shown
 from replog.errors import ConfigError, ReplogError
 from replog.wire.addresses import PORT_MAX
 from replog.wire.tls import FOLDER_VARIABLE
 
+from .dev_tracebacks import TracebackReader
 from .machine import load_machine
 
 if TYPE_CHECKING:
@@ -62,6 +64,7 @@ def dev(
 
     While it runs, the key + adds a replica, - removes one, and k kills the leader; they may come through a pipe, too.
     With --json one object a line: the cluster whenever it changed.
+    When the state machine's apply or query raises an exception, its traceback is printed.
 
     Parameters
     ----------
@@ -109,6 +112,7 @@ async def _dev(plan: _Plan, is_json: bool) -> None:
     from replog import local_cluster
     from replog.cli_kit.stopping import stopped_by_signals
 
+    tracebacks = TracebackReader(plan.data_dir)
     with stopped_by_signals():
         async with trio.open_nursery() as nursery:
             if not is_json:
@@ -124,7 +128,7 @@ async def _dev(plan: _Plan, is_json: bool) -> None:
                 keeper = _Keeper(cluster)
                 nursery.start_soon(keeper.run)
                 nursery.start_soon(keeper.obey)
-                await _show(_Screen(plan, cluster, keeper), is_json=is_json)
+                await _show(_Screen(plan, cluster, keeper, tracebacks), is_json=is_json)
 
 
 class _Keeper:
@@ -274,7 +278,13 @@ class _Screen:
     plan: _Plan
     cluster: LocalCluster
     keeper: _Keeper
+    tracebacks: TracebackReader
     rate: float = 0.0
+
+    def new_tracebacks(self) -> list[str]:
+        """Return the lines of the tracebacks that the replicas have logged since the last call."""
+        texts = self.tracebacks.read_new(self.cluster.log_path(name) for name in self.cluster.nodes)
+        return [line for text in texts for line in (*text.splitlines(), "")]
 
     @property
     def data_text(self) -> str:
@@ -349,6 +359,7 @@ async def _show(screen: _Screen, *, is_json: bool) -> None:
 async def _show_live(screen: _Screen) -> None:
     import trio
     from rich.live import Live
+    from rich.text import Text
 
     console, rate = stdout_console(), _Rate()
     for line in screen.exports():
@@ -358,6 +369,8 @@ async def _show_live(screen: _Screen) -> None:
             report = await screen.keeper.look()
             now_s = trio.current_time()
             screen.rate = rate.add(now_s, report)
+            if lines := screen.new_tracebacks():  # above the live view, where they stay in the scrollback
+                console.print(Text("\n".join(map(shown, lines)), style="red"), soft_wrap=True)
             live.update(screen.picture(report, screen.keeper.remarks(), console.width), refresh=True)
             await trio.sleep(LOOK_INTERVAL_S)
 
@@ -382,6 +395,8 @@ async def _show_lines(screen: _Screen) -> None:
             said = lines
             for line in lines:
                 print_line(line)
+        for line in screen.new_tracebacks():
+            print_line(line)
         await trio.sleep(LOOK_INTERVAL_S)
 
 
@@ -395,4 +410,6 @@ async def _show_json(screen: _Screen) -> None:
         if change != said:
             said = change
             print_json(screen.fields(report), is_line=True)
+        for line in screen.new_tracebacks():
+            note(line)
         await trio.sleep(LOOK_INTERVAL_S)

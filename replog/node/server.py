@@ -21,6 +21,7 @@ import trio
 
 from ..apply.applier import Applier
 from ..apply.fixed_stack import share_process
+from ..apply.tracebacks import TracebackLog
 from ..errors import Unavailable, leaves
 from ..log.contract import LogStore
 from ..paxos.ballot import node_name
@@ -132,7 +133,8 @@ class Node:
     def _begin_life(self, machine: StateMachine, recorder: Recorder | None) -> tuple[Driver, Driver | Recorder]:
         config, log_store, state_store = self.config, self.log_store, self.state_store
         share_process()
-        make_applier = partial(Applier, machine, state_store, config.sessions, node_log=self.log)
+        tracebacks = TracebackLog(self.log, time.monotonic, lambda: self.replica.established_at)
+        make_applier = partial(Applier, machine, state_store, config.sessions, node_log=self.log, tracebacks=tracebacks)
         around = Around(
             make_applier=make_applier,
             state_store=state_store,

@@ -1,0 +1,40 @@
+"""Which node of a cluster logs the traceback of a failed command or query."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from replog.errors import CommandFailed
+
+from .stage import stage
+
+
+async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+
+        def counts() -> list[int]:
+            return sorted(member.node.log.counts["apply_failed"] for member in cluster.members)
+
+        for _ in range(20):  # nobody logs a command if the leader changes before it is applied
+            with pytest.raises(CommandFailed):
+                await client.submit(b"!")
+            await cluster.settled()
+            if any(counts()):
+                break
+        assert counts() == [0, 0, 1]
+
+
+async def test_a_replay_does_not_log_a_failed_command_again(tmp_path: Path) -> None:
+    async with stage(tmp_path, count=1, node={"flush_interval_s": 3600}) as cluster, cluster.client() as client:
+        with pytest.raises(CommandFailed):
+            await client.submit(b"!")
+        assert cluster[1].node.log.counts["apply_failed"] == 1
+        await cluster[1].crash()
+        await cluster[1].start()
+        await client.submit(b"a")
+        node = cluster[1].node
+        assert (node.applier.commands_failed, node.log.counts["apply_failed"]) == (1, 0)
+        assert node.answer_stale(b"!") == (b"ValueError: !", True)
+        assert node.log.counts["query_failed"] == 1

@@ -52,7 +52,7 @@ class Sample:
     rss_mib: resident memory; the mapped files' pages are in it, which are the kernel's cache.
     own_mib: without what is shared with files.
     log_mib, state_mib: what the files of the two stores take on the disk.
-    commands, commits: of the leader since it started.
+    commands, commits, slots: of the leader since it started.
     """
 
     at_s: float
@@ -64,6 +64,7 @@ class Sample:
     state_mib: dict[str, float]
     commands: int = 0
     commits: int = 0
+    slots: int = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -209,6 +210,7 @@ class Endurance:
             state_mib={name: _files_mib(cluster.data_dir(name) / "state") for name in cluster.nodes},
             commands=counters.get("commands_applied", 0),
             commits=counters.get("commits", 0),
+            slots=counters.get("records", 0),
         )
 
     # --- what came of it ---
@@ -219,11 +221,14 @@ class Endurance:
         disk = [sum(sample.log_mib.values()) + sum(sample.state_mib.values()) for sample in self.samples]
         leaders_killed = sum(kill.was_leading for kill in self.kills)
         elections = self.samples[-1].elections if self.samples else 0
+        failed = sum(interval["failed"] for interval in self.intervals)
+        leader_mib = [sample.own_mib[sample.leader] for sample in self.samples if sample.leader in sample.own_mib]
+        commands, commits, slots = self._leader_work()
         return {
             "seconds": self.plan.seconds,
             "ops_per_s": self.result["answered_sum"] / self.plan.seconds,
             **{key: self.result[key] for key in ("answered_sum", "unknown", "lost", "doubled", "unread")},
-            "failed": sum(interval["failed"] for interval in self.intervals),
+            "failed": failed,
             "states_agree": self.states_agree,
             "kills": len(self.kills),
             "kills_failed": len(self.failures),
@@ -235,17 +240,25 @@ class Endurance:
             "own_mib_highest": max(own, default=None),
             "disk_mib_last": disk[-1] if disk else None,
             "disk_mib_highest": max(disk, default=None),
-            "commands_per_commit": self._commands_per_commit(),
+            "commands_per_commit": commands / commits if commits else None,
+            "commits_per_slot": commits / slots if slots else None,
+            "leader_mib_first": leader_mib[0] if leader_mib else None,
+            "leader_mib_last": leader_mib[-1] if leader_mib else None,
+            "leader_mib_highest": max(leader_mib, default=None),
+            "minutes": self.plan.seconds / 60,
+            "commands": self.result["answered_sum"],
+            "errors": failed + self.result["unknown"],
         }
 
-    def _commands_per_commit(self) -> float | None:
-        """Over all stretches in which one server led from one sample to the next."""
-        commands = commits = 0
+    def _leader_work(self) -> tuple[int, int, int]:
+        """Sum the commands, commits and slots of all intervals between two samples that have the same leader."""
+        commands = commits = slots = 0
         for before, after in zip(self.samples, self.samples[1:], strict=False):
             if before.leader == after.leader and after.commits > before.commits:
                 commands += after.commands - before.commands
                 commits += after.commits - before.commits
-        return commands / commits if commits else None
+                slots += after.slots - before.slots
+        return commands, commits, slots
 
     @property
     def is_right(self) -> bool:

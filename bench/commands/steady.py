@@ -28,9 +28,15 @@ def _check_interval(_type: Any, seconds: float) -> None:
         raise ValueError(f"{seconds} is no time between kills; write seconds from 1 on, or 0 for none.")
 
 
+def _check_minutes(_type: Any, minutes: float | None) -> None:
+    if minutes is not None and not 0 < minutes < math.inf:
+        raise ValueError(f"the duration must be a positive number of minutes, not {minutes}.")
+
+
 @with_own_defaults
 def steady(
     *,
+    minutes: Annotated[float | None, Parameter(validator=_check_minutes)] = None,
     kill_every: Annotated[float, Parameter(validator=_check_interval)] = 60.0,
     clients: Count = 1024,
     connections: Count = 16,
@@ -46,6 +52,8 @@ def steady(
 
     Parameters
     ----------
+    minutes
+        Duration of the run in minutes; overrides --seconds.
     kill_every
         Seconds between kills (kill -9) of the leader and of a follower in turns; 0 for none.
     clients
@@ -57,6 +65,8 @@ def steady(
     replicas
         Size of the cluster.
     """
+    if minutes is not None:
+        options = attrs.evolve(options, seconds=minutes * 60)
     plan = LoadPlan(outstanding=clients, connections=connections, value_bytes=value_bytes, seconds=options.seconds)
     run = Endurance(plan=plan, replicas=replicas, kill_every_s=kill_every)
     interrupted: list[str] = []

@@ -131,7 +131,7 @@ def done(what: str = "it was done") -> Iterator[None]:
         note(f"{what}, but stdout takes no answer: {error.strerror}")
 
 
-def print_text(*parts: RenderableType | tuple[str, str]) -> None:
+def print_text(*parts: RenderableType | tuple[str, str], text: RenderableType | None = None) -> None:
     """Print data for a person on stdout, without the blanks that pad a table.
 
     Only cells are folded: a sentence may have a command in it that somebody copies.
@@ -139,7 +139,9 @@ def print_text(*parts: RenderableType | tuple[str, str]) -> None:
     Parameters
     ----------
     parts: of one line: a string as it is, or with its style, ``("intact", "bold")``; or one thing of rich's.
+    text: one more part, passed by keyword.
     """
+    parts = parts if text is None else (*parts, text)
     console = stdout_console()
     with to_stdout():
         with console.capture() as capture:
@@ -154,13 +156,15 @@ def print_line(text: str) -> None:
         print(shown(text))
 
 
-def note(*parts: RenderableType | tuple[str, str]) -> None:
+def note(*parts: RenderableType | tuple[str, str], text: RenderableType | None = None) -> None:
     """Print a remark on stderr, or nothing where nothing can be printed; never folded: somebody may copy a command.
 
     Parameters
     ----------
     parts: see ``print_text``.
+    text: one more part, passed by keyword.
     """
+    parts = parts if text is None else (*parts, text)
     try:
         stderr_console().print(_joined(parts), soft_wrap=True)
     except (OSError, MemoryError):  # rich can't be loaded: too many files are open, or too little memory is left

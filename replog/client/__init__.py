@@ -21,3 +21,7 @@ from .one_node import ask_transfer as ask_transfer
 from .opening import connect as connect
 from .options import ClientOptions as ClientOptions
 from .reads import Answer as Answer
+
+# Aliases for the defaults of ``ClientOptions``.
+_DEFAULTS = ClientOptions()
+TIMEOUT_S, CALL_BYTES_MAX, UNSENT_BYTES_MAX = _DEFAULTS.timeout_s, _DEFAULTS.call_bytes_max, _DEFAULTS.unsent_bytes_max

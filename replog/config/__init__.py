@@ -6,6 +6,8 @@ Never: hide a key or a cause.
 from __future__ import annotations
 
 from ..apply.loading import load_state_machine as load_state_machine
+from ..node.settings import KIB as KIB
+from ..node.settings import MIB as MIB
 from ..node.settings import NodeOptions as NodeOptions
 from ..node.settings import ReplicaConfig as ReplicaConfig
 from .keys import ENVIRONMENT_PREFIX as ENVIRONMENT_PREFIX

@@ -187,7 +187,7 @@ def return_order(
 def refund_order(
     order: str,
     *,
-    amount: str,
+    amount: str | None = None,
     part: Annotated[list[str] | None, Parameter(name="--for", negative=(), metavar="REFERENCE")] = None,
     by_hand: bool = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
@@ -196,14 +196,15 @@ def refund_order(
 ) -> int:
     """Record that the money of a cancelled order, or of parts of one, went back.
 
-    The same command again is the same refund.
+    With --amount, the same command again is the same refund. Without it, a repeat is refused.
 
     Parameters
     ----------
     order
         its id.
     amount
-        what you sent back, like 11.90: refused if something else is owed by then.
+        what you sent back, like 11.90: refused if something else is owed by then. Optional for an order that was
+        only cancelled as a whole.
     part
         what was cancelled or came back, by its reference; repeat it for each. Left out, it is the whole order.
     by_hand
@@ -212,7 +213,7 @@ def refund_order(
     result = with_shop(endpoints, timeout, lambda shop: refund(shop, order, amount, part or [], is_by_hand=by_hand))
     sentence = ""
     if isinstance(result, OrderAdvanced | LinesRefunded):
-        sentence = f"{order}: {amount} went back at {time_text(result.at_ms)}"
+        sentence = f"{order}: {amount or 'the payment'} went back at {time_text(result.at_ms)}"
     return present(result, sentence, is_refused=not sentence, as_json=json)
 
 

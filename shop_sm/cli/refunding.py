@@ -21,28 +21,35 @@ from .presenting import time_text
 
 
 async def refund(
-    shop: ShopClient, order: str, sent: str, references: Sequence[str], *, is_by_hand: bool
+    shop: ShopClient, order: str, sent: str | None, references: Sequence[str], *, is_by_hand: bool
 ) -> SingleResult | NotFound:
     """All that is owed for these parts, or for an order that was cancelled whole, was sent, or nothing is recorded.
 
     Raises ``ConfigError`` as ``check_refund`` does, and ``Refused`` if nothing is owed, unless this is what went back.
+    ``sent`` may be None if no part of the order was cancelled or returned, because only the total can be owed then.
     """
     known = await shop.order(order)
     if isinstance(known, NotFound):
         return known
+    if sent is None and (references or known.cancellations):
+        raise ConfigError(
+            f"--amount is required to refund parts of an order, so nothing was recorded; `shop order show {order}` "
+            "lists what is owed"
+        )
     refunds = refunds_of(known, references)
     unknown = set(references) - {one.reference for one in refunds}
     if unknown:
         return NothingOwed(order, min(unknown))
     owed = [one for one in refunds if not one.at_ms]
     if not owed:
-        return last_refund(known, refunds, sent)
+        return await shop.run(RefundOrder(order)) if sent is None else last_refund(known, refunds, sent)
     if is_of_provider(known) and not is_by_hand:
         raise ConfigError(
             f"{order} was paid by card, and the shop's web processes give its money back by themselves; "
             "--by-hand records that you gave it back instead"
         )
-    check_refund(known, references, sum(one.value_minor for one in owed), sent)
+    if sent is not None:
+        check_refund(known, references, sum(one.value_minor for one in owed), sent)
     steps = [RefundLines(order, one.reference) if one.reference else RefundOrder(order) for one in owed]
     results = await shop.run_batch(steps)
     return next((result for result in results if isinstance(result, Refusal)), results[-1])

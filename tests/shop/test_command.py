@@ -407,6 +407,23 @@ def test_a_refund_is_of_all_that_is_owed(shop: Shop, log: MemoryLog) -> None:
     assert shop("totals", "--json").fields["currencies"][0]["refund_due_minor"] == 0
 
 
+def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: MemoryLog) -> None:
+    open_for_business(shop)
+    for order in ("whole", "parts"):
+        assert shop("order", "place", order, "--customer", "c-1", "tea-250=3").code == 0
+        assert shop("order", "pay", order).code == 0
+    assert shop("order", "refund", "whole").code == ExitCode.REFUSED
+    log.shop.do(CancelLines("parts", "part", [Wanted("tea-250", 1)]))
+    for order in ("whole", "parts"):
+        assert shop("order", "cancel", order).code == 0
+    refunded = shop("order", "refund", "whole", "--json")
+    assert (refunded.code, refunded.fields["status"]) == (0, "refunded")
+    assert shop("order", "refund", "whole", "--json").fields["result"] == "TransitionRefused"
+    assert shop("order", "refund", "parts").code == ExitCode.USAGE
+    assert shop("order", "refund", "parts", "--for", "part").code == ExitCode.USAGE
+    assert shop("order", "show", "parts", "--json").fields["owed_minor"] == 750
+
+
 def test_a_refund_that_is_said_again_is_the_same_one(shop: Shop, log: MemoryLog) -> None:
     """Its answer was lost, and as much is owed for another part by now, or for the rest: that was not sent."""
     open_for_business(shop)

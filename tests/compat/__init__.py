@@ -1,0 +1,1 @@
+"""Compatibility with released versions. ``make compat`` runs the whole suite; CONTRIBUTING.md describes it."""

@@ -1,0 +1,112 @@
+"""A cluster of ``replog serve`` processes that any source tree can run, through public commands only."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from replog.ports import free_ports, held
+
+from .releases import PROGRAMS, Tree
+
+MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger"}
+WAIT_S_MAX = 120.0
+
+
+class Cluster:
+    """The nodes ``n1``, ``n2``, ... with their directories, configurations and logs in ``folder``.
+
+    Use it as a context manager. It reserves the nodes' ports, and kills the processes that it started on exit.
+    """
+
+    def __init__(self, folder: Path, machine: str, size: int) -> None:
+        self.folder = folder
+        self.machine = machine
+        self._cleanup = ExitStack()
+        self._nodes: dict[str, subprocess.Popen[str]] = {}
+        self.addresses = {f"n{number}": self.reserve_address() for number in range(1, size + 1)}
+        self.endpoints = ",".join(self.addresses.values())
+        self.member_flags = [f"--member={node}={address}" for node, address in self.addresses.items()]
+        folder.mkdir(parents=True, exist_ok=True)
+
+    def __enter__(self) -> Cluster:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._cleanup.close()
+
+    def reserve_address(self) -> str:
+        """Return a loopback address that no other test takes until the cluster is closed."""
+        (port,) = free_ports(1)
+        self._cleanup.enter_context(held(port))
+        return f"127.0.0.1:{port}"
+
+    def init(self, tree: Tree) -> list[Any]:
+        """Format the directories and return what ``replog init`` printed for each."""
+        return [
+            tree.replog("init", self.folder / node, "--node", node, "--cluster", "compat", *self.member_flags)
+            for node in self.addresses
+        ]
+
+    def start(self, tree: Tree, *, admin_address: str = "") -> None:
+        """Start every node and wait until the cluster is healthy. Only ``n1`` gets the admin listener."""
+        members = "".join(f'{node} = "{address}"\n' for node, address in self.addresses.items())
+        for node in self.addresses:
+            config = self.folder / f"{node}.toml"
+            admin = f'[admin]\naddress = "{admin_address}"\n' if admin_address and node == "n1" else ""
+            config.write_text(
+                f'data_dir = "{node}"\nstate_machine = "{MACHINES[self.machine]}"\n[members]\n{members}{admin}'
+            )
+            self._nodes[node] = self.spawn(tree, f"{node}.log", "-m", "replog", "serve", "--config", config)
+        self.wait_until_healthy(tree)
+
+    def spawn(self, tree: Tree, output_name: str, *arguments: object) -> subprocess.Popen[str]:
+        """Start a process whose standard output and error are appended to a file in the cluster's folder."""
+        with (self.folder / output_name).open("a") as output:
+            process = self._cleanup.enter_context(tree.start(*arguments, stdout=output, stderr=output))
+        self._cleanup.callback(process.kill)
+        return process
+
+    def status(self, tree: Tree) -> Any:
+        """Return the output of ``replog status``, whatever its verdict."""
+        return tree.replog("status", "--endpoints", self.endpoints, exit_codes=(0, 3))
+
+    def wait_until_healthy(self, tree: Tree) -> None:
+        """Wait until ``replog status`` reports a healthy cluster."""
+        self.wait_until("the cluster is healthy", lambda: self.status(tree)["verdict"].upper() == "HEALTHY")
+
+    def wait_until(self, description: str, condition: Callable[[], object]) -> None:
+        """Poll ``condition``. Fail with the logs if a node exits or the condition never holds."""
+        deadline = time.monotonic() + WAIT_S_MAX
+        while not condition():
+            exited = {node: process.returncode for node, process in self._nodes.items() if process.poll() is not None}
+            assert not exited, f"nodes exited before {description}: {exited}\n{self._logs()}"
+            assert time.monotonic() < deadline, f"timed out waiting until {description}\n{self._logs()}"
+            time.sleep(0.05)
+
+    def workload(self, *words: object) -> tuple[object, ...]:
+        """Return the arguments that run ``programs/workload.py`` against this cluster."""
+        return (PROGRAMS / "workload.py", self.machine, self.endpoints, *words)
+
+    def stop(self) -> None:
+        """Send SIGTERM to every node and check that each exits cleanly."""
+        for process in self._nodes.values():
+            process.terminate()
+        codes = {node: process.wait(WAIT_S_MAX) for node, process in self._nodes.items()}
+        assert not any(codes.values()), f"exit codes {codes}\n{self._logs()}"
+        self._nodes.clear()
+
+    def kill(self) -> None:
+        """Send SIGKILL to every node."""
+        for process in self._nodes.values():
+            process.kill()
+        for process in self._nodes.values():
+            process.wait()
+        self._nodes.clear()
+
+    def _logs(self) -> str:
+        return "\n".join(f"{path}:\n{path.read_text()[-2000:]}" for path in sorted(self.folder.glob("*.log")))

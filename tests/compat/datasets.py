@@ -1,0 +1,218 @@
+"""Write data with a release, and check it with today's code.
+
+A dataset is a folder with the nodes' directories and ``expected.json``. After a clean stop of a release that has
+backups, it also holds ``saved.backup`` and ``archive/``.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from .cluster import MACHINES, WAIT_S_MAX, Cluster
+from .programs.ledger import body_of
+from .releases import TODAY, Release, Tree
+
+ENDINGS = ("stopped", "killed")
+ACKNOWLEDGED_BEFORE_KILL = 300
+NEW_SLOTS = 40
+"""Replicas compare digests every 16 slots, so this many new slots span at least two comparisons."""
+
+
+@attrs.frozen
+class Expected:
+    """What a cluster must hold.
+
+    Attributes:
+        state: The whole state at a moment when no command was in flight.
+        sent: Names of the commands submitted after that moment. Each ran at most once.
+        acknowledged: The replies to those that were acknowledged. Each ran exactly once.
+    """
+
+    state: dict[str, Any]
+    sent: list[str] = attrs.field(factory=list)
+    acknowledged: dict[str, int] = attrs.field(factory=dict)
+
+    @classmethod
+    def after(cls, state: dict[str, Any], workload_output: str) -> Expected:
+        """Combine a state with the events that ``programs/workload.py`` printed afterwards."""
+        events = _json_lines(workload_output)
+        sent = [event["sent"] for event in events if "sent" in event]
+        return cls(state, sent, {event["acknowledged"]: event["reply"] for event in events if "reply" in event})
+
+
+def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, ending: str, *, size: int) -> None:
+    """Run a cluster of ``size`` nodes of a release, then stop it cleanly or kill it under load."""
+    with_backups = release.has_backups and ending == "stopped"
+    expected = {}
+    with Cluster(folder, machine, size) as cluster:
+        cluster.init(tree)
+        cluster.start(tree)
+        if machine == "shop":
+            tree.run(*cluster.workload("seed"))
+        tree.run(*cluster.workload("load", "first", 100))
+        if with_backups:
+            expected["backup"] = Expected(_dump(tree, cluster))
+            tree.replog("backup", "create", folder / "saved.backup", "--endpoints", cluster.endpoints)
+        tree.run(*cluster.workload("step", "second", NEW_SLOTS))
+        state = _dump(tree, cluster)
+        if with_backups:
+            expected["archive"] = Expected(state)
+            _archive(tree, cluster)
+        if ending == "stopped":
+            expected["directories"] = Expected.after(state, tree.run(*cluster.workload("load", "last", 100)))
+            cluster.stop()
+        else:
+            expected["directories"] = Expected.after(state, _kill_under_load(tree, cluster))
+    (folder / "expected.json").write_text(json.dumps({name: attrs.asdict(each) for name, each in expected.items()}))
+
+
+def check_directories(dataset: Path, machine: str, *, size: int) -> None:
+    """Start today's code on the dataset's directories, at new addresses, and check the cluster."""
+    with Cluster(dataset, machine, size) as cluster:
+        _check_cluster(cluster, _read_expected(dataset, "directories"))
+
+
+def check_restore(dataset: Path, machine: str, source: str, folder: Path, *, size: int) -> None:
+    """Restore a new cluster in ``folder`` with today's code, and check it. ``source`` is backup or archive."""
+    backup, flags = dataset / "saved.backup", []
+    if source == "archive":
+        assert TODAY.replog("archive", dataset / "archive", "--check")["is_intact"]
+        flags = ["--archive", dataset / "archive", "--state-machine", MACHINES[machine]]
+    else:
+        TODAY.replog("backup", "verify", backup, "--state-machine", MACHINES[machine])
+    with Cluster(folder, machine, size) as cluster:
+        cluster_id = []
+        for node in cluster.addresses:
+            words = ["restore", backup, folder / node, "--node", node, *cluster.member_flags, *flags, *cluster_id]
+            cluster_id = ["--cluster", TODAY.replog(*words)["cluster_id"]]
+        _check_cluster(cluster, _read_expected(dataset, source))
+
+
+def check_state(machine: str, state: dict[str, Any], expected: Expected) -> None:
+    """Assert that ``state`` has every expected key, every acknowledged command exactly once, and nothing else."""
+    is_ledger = machine == "ledger"
+    prefix = "entry/" if is_ledger else "order/"
+    changed_by_load = ("count", "last/") if is_ledger else ("product/load", "stock/load", "totals")
+    for key, value in expected.state.items():
+        if not (expected.sent and key.startswith(changed_by_load)):
+            assert key in state, f"{key} is lost"
+            assert _contains(state[key], value), f"{key} changed from {value!r:.500} to {state[key]!r:.500}"
+    added = {key.removeprefix(prefix) for key in state.keys() - expected.state.keys() if not key.startswith("last/")}
+    assert added <= set(expected.sent), f"never submitted: {added - set(expected.sent)}"
+    assert added >= expected.acknowledged.keys(), f"acknowledged but lost: {expected.acknowledged.keys() - added}"
+    if is_ledger:
+        _check_ledger(state, expected)
+    else:
+        _check_shop(state, expected)
+
+
+def _check_ledger(state: dict[str, str], expected: Expected) -> None:
+    numbers = {}
+    for key, value in state.items():
+        if key.startswith("entry/"):
+            name = key.removeprefix("entry/")
+            number, _, body = value.partition(":")
+            assert body == body_of(name), f"{name} is corrupt or ran twice"
+            numbers[name] = int(number)
+    assert sorted(numbers.values()) == list(range(1, int(state["count"]) + 1)), "a command is lost or ran twice"
+    assert expected.acknowledged.items() <= numbers.items(), "an acknowledged reply is no longer true"
+    markers = {key: value for key, value in state.items() if key.startswith("last/")}
+    assert markers == {f"last/{state['count']}": max(numbers, key=numbers.__getitem__)}
+
+
+def _check_shop(state: dict[str, Any], expected: Expected) -> None:
+    orders = [order for key, order in state.items() if key.startswith("order/")]
+    assert sum(totals["orders"] for totals in state["totals"]["currencies"]) == len(orders)
+    reserved = sum(order["customer"] == "load" and not order["closed_ms"] for order in orders)
+    stock = state["stock/load"]
+    assert (stock["reserved"], stock["on_hand"]) == (reserved, stock["received"] - reserved), "stock is miscounted"
+    for name, total_minor in expected.acknowledged.items():
+        assert state[f"order/{name}"]["total_minor"] == total_minor
+
+
+def _contains(new: Any, old: Any) -> bool:
+    """Return whether two JSON values are equal, except for keys that were added."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return all(key in new and _contains(new[key], value) for key, value in old.items())
+    if isinstance(old, list) and isinstance(new, list):
+        return len(old) == len(new) and all(map(_contains, new, old))
+    return new == old
+
+
+def _check_cluster(cluster: Cluster, expected: Expected) -> None:
+    """Check the data, write more, restart, and check again. The nodes must agree throughout."""
+    cluster.start(TODAY)
+    state = _dump(TODAY, cluster)
+    check_state(cluster.machine, state, expected)
+    if cluster.machine == "shop":  # Any command may expire the unpaid orders of an old fixture, so expire them first.
+        TODAY.run(*cluster.workload("expire"))
+        state = _dump(TODAY, cluster)
+    expected = Expected.after(state, TODAY.run(*cluster.workload("step", "new", NEW_SLOTS)))
+    assert len(expected.acknowledged) == NEW_SLOTS
+    _check_replicas_agree(cluster)
+    cluster.stop()
+    for node in cluster.addresses:
+        TODAY.replog("verify", cluster.folder / node)
+    cluster.start(TODAY)
+    check_state(cluster.machine, _dump(TODAY, cluster), expected)
+    _check_replicas_agree(cluster)
+    if cluster.machine == "shop":
+        audit = json.loads(TODAY.run("-m", "shop_sm", "audit", "--endpoints", cluster.endpoints, "--json"))
+        assert audit["ok"], audit
+    cluster.stop()
+
+
+def _check_replicas_agree(cluster: Cluster) -> None:
+    members: list[dict[str, Any]] = []
+
+    def are_level() -> bool:
+        status = cluster.status(TODAY)
+        members[:] = status["members"]
+        return status["verdict"] == "healthy" and len({member["applied_through"] for member in members}) == 1
+
+    cluster.wait_until("the cluster is healthy and all nodes have applied the same slots", are_level)
+    assert len({member["digest"] for member in members}) == 1, f"the replicas diverged: {members}"
+
+
+def _dump(tree: Tree, cluster: Cluster) -> dict[str, Any]:
+    return json.loads(tree.run(*cluster.workload("dump")))
+
+
+def _archive(tree: Tree, cluster: Cluster) -> None:
+    """Archive the log up to its current end."""
+    end = max(member["chosen_through"] for member in cluster.status(tree)["members"])
+    flags = ["--endpoints", cluster.endpoints, "--every", 0.2, "--json"]
+    archiver = cluster.spawn(tree, "archive.log", "-m", "replog", "archive", cluster.folder / "archive", *flags)
+
+    def is_archived() -> bool:
+        segments = _json_lines((cluster.folder / "archive.log").read_text())
+        return any(segment.get("last_slot", 0) >= end for segment in segments)
+
+    cluster.wait_until(f"slot {end} is archived", is_archived)
+    archiver.terminate()
+    assert archiver.wait(WAIT_S_MAX) == 0
+
+
+def _kill_under_load(tree: Tree, cluster: Cluster) -> str:
+    """Kill every node while commands are in flight, and return the workload's output."""
+    load = cluster.spawn(tree, "load.log", *cluster.workload("load", "last", 500_000))
+    output = cluster.folder / "load.log"
+    cluster.wait_until("the load runs", lambda: output.read_text().count('"reply"') >= ACKNOWLEDGED_BEFORE_KILL)
+    assert load.poll() is None, output.read_text()[-2000:]
+    cluster.kill()
+    load.kill()
+    load.wait()
+    return output.read_text()
+
+
+def _json_lines(output: str) -> list[dict[str, Any]]:
+    """Parse the complete JSON lines of ``output``, which may also contain diagnostics."""
+    return [json.loads(line) for line in output.split("\n")[:-1] if line.startswith("{")]
+
+
+def _read_expected(dataset: Path, name: str) -> Expected:
+    return Expected(**json.loads((dataset / "expected.json").read_text())[name])

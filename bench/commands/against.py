@@ -11,20 +11,19 @@ import attrs
 import trio
 
 import replog
-
-from .. import intervals
-from ..checkout_system import Checkout
-from ..ending_early import exit_code
-from ..interleaving import RAMP_S, Interleaved, measure_interleaved
-from ..intervals import Pair, estimate_ratio, paired
-from ..load.plan import LoadPlan
-from ..report.ratios import print_background, print_ratios
-from ..report.result_file import result_file
-from ..report.tables import print_facts, print_series
-from ..rounds import Cell
-from ..run_options import Count, RunOptions, with_own_defaults
-from ..stage import Setup
-from ..under_load import described
+from bench import intervals
+from bench.checkout_system import Checkout
+from bench.ending_early import exit_code
+from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
+from bench.intervals import Pair, estimate_ratio, paired
+from bench.load.plan import LoadPlan
+from bench.report.ratios import print_background, print_ratios
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts, print_series
+from bench.rounds import Cell
+from bench.run_options import Count, RunOptions, with_own_defaults
+from bench.stage import Setup
+from bench.under_load import described
 
 _THIS, _OTHER = "this", "other"
 _LOADS = {

@@ -9,15 +9,15 @@ from typing import Any
 import attrs
 import trio
 
-from ..changing import fill_shop
-from ..ending_early import exit_code, keep_found
-from ..load.plan import LoadPlan
-from ..progress import progress
-from ..replog_system import Replog
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, CountOrNone, RunOptions, with_own_defaults
-from ..saving import measure_restoring, measure_saving, saving_row
+from bench.changing import fill_shop
+from bench.ending_early import exit_code, keep_found
+from bench.load.plan import LoadPlan
+from bench.progress import progress
+from bench.replog_system import Replog
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
+from bench.saving import measure_restoring, measure_saving, saving_row
 
 
 @with_own_defaults

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..ending_early import exit_code, keep_found
-from ..inside import codec as inside
-from ..progress import progress
-from ..report.medians import median_rows
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Numbers, RunOptions, with_own_defaults
+from bench.ending_early import exit_code, keep_found
+from bench.inside import codec as inside
+from bench.progress import progress
+from bench.report.medians import median_rows
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Numbers, RunOptions, with_own_defaults
 
 
 @with_own_defaults

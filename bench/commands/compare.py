@@ -9,28 +9,27 @@ from typing import Any
 import attrs
 import trio
 
+from bench import intervals
+from bench.ending_early import INTERRUPTED, exit_code
+from bench.gaps import Strike, gap_rows, strike_in_rounds
+from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
+from bench.interpreter import this_build
+from bench.intervals import estimate_ratio, paired
+from bench.load.measurement import Series
+from bench.load.plan import LoadPlan
+from bench.peers.catalogue import ALL_PEERS, contestants
+from bench.peers.pysyncobj import PySyncObj
+from bench.progress import progress
+from bench.replog_system import OURS, Replog
+from bench.report.ratios import RatioRow, print_background, print_ratios
+from bench.report.result_file import finite, result_file
+from bench.report.tables import milliseconds, number, series_table
+from bench.rounds import Cell
+from bench.run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
+from bench.stage import Setup
+from bench.systems import System
+from bench.under_load import described
 from replog.cli_kit import new_table, note, print_json, print_table
-
-from .. import intervals
-from ..ending_early import INTERRUPTED, exit_code
-from ..gaps import Strike, gap_rows, strike_in_rounds
-from ..interleaving import RAMP_S, Interleaved, measure_interleaved
-from ..interpreter import this_build
-from ..intervals import estimate_ratio, paired
-from ..load.measurement import Series
-from ..load.plan import LoadPlan
-from ..peers.catalogue import ALL_PEERS, contestants
-from ..peers.pysyncobj import PySyncObj
-from ..progress import progress
-from ..replog_system import OURS, Replog
-from ..report.ratios import RatioRow, print_background, print_ratios
-from ..report.result_file import finite, result_file
-from ..report.tables import milliseconds, number, series_table
-from ..rounds import Cell
-from ..run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
-from ..stage import Setup
-from ..systems import System
-from ..under_load import described
 
 _PEER_CONNECTIONS = 16
 _GAP_CLIENTS = 64

@@ -12,19 +12,18 @@ import attrs
 import trio
 
 import replog
+from bench.cost_model import Load, Prices, fit
+from bench.ending_early import exit_code, keep_found
+from bench.errors import ChildFailed
+from bench.load.plan import LoadPlan
+from bench.progress import Step, progress
+from bench.replog_system import Replog, ReplogCluster
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, RunOptions, ValueBytes, with_own_defaults
+from bench.systems import LOOPBACK
 from replog.cli_kit import note, print_json, print_text
 from replog.client import ask_status
-
-from ..cost_model import Load, Prices, fit
-from ..ending_early import exit_code, keep_found
-from ..errors import ChildFailed
-from ..load.plan import LoadPlan
-from ..progress import Step, progress
-from ..replog_system import Replog, ReplogCluster
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, RunOptions, ValueBytes, with_own_defaults
-from ..systems import LOOPBACK
 
 _KINDS: tuple[tuple[str, int, int, int], ...] = (
     ("put", 1, 1, 1),

@@ -9,11 +9,11 @@ from typing import Annotated
 import attrs
 from cyclopts import Parameter
 
+from bench.errors import ChildFailed
+from bench.peers.catalogue import ALL_PEERS
+from bench.run_options import Names, RunOptions
 from replog.cli_kit import ExitCode, note
 
-from ..errors import ChildFailed
-from ..peers.catalogue import ALL_PEERS
-from ..run_options import Names, RunOptions
 from .codec import codec
 from .compare import COMPARE_OPTIONS, compare
 from .cost import cost

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import trio
 
+from bench.ending_early import exit_code
+from bench.errors import BenchError
+from bench.gaps import FAULT_KINDS, FaultKind, Strike, gap_rows, missing_fault, strike_in_rounds
+from bench.load.plan import LoadPlan
+from bench.peers.catalogue import contestants
+from bench.progress import progress
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, Names, RunOptions, ValueBytes, with_own_defaults
 from replog.cli_kit import note
-
-from ..ending_early import exit_code
-from ..errors import BenchError
-from ..gaps import FAULT_KINDS, FaultKind, Strike, gap_rows, missing_fault, strike_in_rounds
-from ..load.plan import LoadPlan
-from ..peers.catalogue import contestants
-from ..progress import progress
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, Names, RunOptions, ValueBytes, with_own_defaults
 
 
 @with_own_defaults

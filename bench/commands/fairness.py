@@ -9,17 +9,16 @@ import attrs
 import trio
 
 import replog
-
-from ..child_process import python_command, started
-from ..ending_early import exit_code, keep_found
-from ..load.measurement import Measurement, Series
-from ..load.plan import LoadPlan
-from ..progress import progress
-from ..replog_system import Replog, ReplogCluster, ours
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, RunOptions, WithTls, with_own_defaults
-from ..systems import LOOPBACK
+from bench.child_process import python_command, started
+from bench.ending_early import exit_code, keep_found
+from bench.load.measurement import Measurement, Series
+from bench.load.plan import LoadPlan
+from bench.progress import progress
+from bench.replog_system import Replog, ReplogCluster, ours
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, RunOptions, WithTls, with_own_defaults
+from bench.systems import LOOPBACK
 
 _FLOOD_HEAD_START_S = 1.0
 _STATUS_S_MAX = 30.0

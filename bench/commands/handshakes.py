@@ -12,15 +12,14 @@ import psutil  # type: ignore[import-untyped]  # psutil ships no types
 import trio
 
 import replog
-
-from ..child_process import cpu_s
-from ..ending_early import exit_code, keep_found
-from ..progress import progress
-from ..replog_system import ReplogCluster, ReplogTls
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, RunOptions
-from ..systems import LOOPBACK
+from bench.child_process import cpu_s
+from bench.ending_early import exit_code, keep_found
+from bench.progress import progress
+from bench.replog_system import ReplogCluster, ReplogTls
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, RunOptions
+from bench.systems import LOOPBACK
 
 _ROUND = 1_000
 """Handshakes between two looks at the node."""

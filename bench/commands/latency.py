@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ..load.plan import LoadPlan
-from ..replog_system import ours
-from ..report.tables import number
-from ..rounds import Cell
-from ..run_options import Count, Numbers, RunOptions, ValueBytes, WithTls
-from ..stage import Setup
-from ..under_load import measure_and_show
+from bench.load.plan import LoadPlan
+from bench.replog_system import ours
+from bench.report.tables import number
+from bench.rounds import Cell
+from bench.run_options import Count, Numbers, RunOptions, ValueBytes, WithTls
+from bench.stage import Setup
+from bench.under_load import measure_and_show
 
 
 def latency(

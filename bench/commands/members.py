@@ -8,14 +8,14 @@ from typing import Any
 import attrs
 import trio
 
-from ..changing import fill_shop, measure_pauses, measure_replacement, pause_rows, replacement_row
-from ..ending_early import exit_code, keep_found
-from ..load.plan import LoadPlan
-from ..progress import progress
-from ..replog_system import Replog
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Count, CountOrNone, RunOptions, with_own_defaults
+from bench.changing import fill_shop, measure_pauses, measure_replacement, pause_rows, replacement_row
+from bench.ending_early import exit_code, keep_found
+from bench.load.plan import LoadPlan
+from bench.progress import progress
+from bench.replog_system import Replog
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
 
 
 @with_own_defaults

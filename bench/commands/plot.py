@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from bench.errors import BenchError
+from bench.report.result_file import latest_results, read_result
+from bench.run_options import DEFAULT_RESULTS
 from replog.cli_kit import note, print_json, print_line
-
-from ..errors import BenchError
-from ..report.result_file import latest_results, read_result
-from ..run_options import DEFAULT_RESULTS
 
 _DRAWN = ("compare", "failover", "scale", "recovery", "latency", "throughput", "steady")
 
@@ -32,8 +31,8 @@ def plot(
     json
         Print one JSON object with the paths.
     """
-    from ..report.charts import comparison, endurance, faults, growth
-    from ..report.charts.style import save
+    from bench.report.charts import comparison, endurance, faults, growth
+    from bench.report.charts.style import save
 
     contents = [read_result(path) for path in files] or list(latest_results(results).values())
     makers = {

@@ -9,16 +9,15 @@ import attrs
 import trio
 from cyclopts import Parameter
 
+from bench.ending_early import exit_code, keep_found
+from bench.endurance import Endurance, Sample
+from bench.load.plan import LoadPlan
+from bench.progress import progress
+from bench.replog_system import Replog
+from bench.report.result_file import finite, result_file
+from bench.report.tables import number
+from bench.run_options import Count, RunOptions, ValueBytes, with_own_defaults
 from replog.cli_kit import ExitCode, new_table, note, print_json, print_table, print_text
-
-from ..ending_early import exit_code, keep_found
-from ..endurance import Endurance, Sample
-from ..load.plan import LoadPlan
-from ..progress import progress
-from ..replog_system import Replog
-from ..report.result_file import finite, result_file
-from ..report.tables import number
-from ..run_options import Count, RunOptions, ValueBytes, with_own_defaults
 
 _ROWS = 12
 

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from ..ending_early import exit_code, keep_found
-from ..inside import storage as inside
-from ..progress import Step, progress
-from ..report.medians import median_rows
-from ..report.result_file import result_file
-from ..report.tables import print_facts
-from ..run_options import Numbers, RunOptions, with_own_defaults
+from bench.ending_early import exit_code, keep_found
+from bench.inside import storage as inside
+from bench.progress import Step, progress
+from bench.report.medians import median_rows
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Numbers, RunOptions, with_own_defaults
 
 _SWITCH_INTERVALS_S = (0.005, 0.0005, 0.0002)
 

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from ..load.plan import LoadPlan
-from ..load.work import state_machine_for
-from ..replog_system import Replog, ours
-from ..report.tables import number
-from ..rounds import Cell
-from ..run_options import Numbers, RunOptions, ValuesBytes, WithTls
-from ..stage import Setup
-from ..under_load import measure_and_show
+from bench.load.plan import LoadPlan
+from bench.load.work import state_machine_for
+from bench.replog_system import Replog, ours
+from bench.report.tables import number
+from bench.rounds import Cell
+from bench.run_options import Numbers, RunOptions, ValuesBytes, WithTls
+from bench.stage import Setup
+from bench.under_load import measure_and_show
 
 _BATCH_CALLERS = 4
 _BASE_OUTSTANDING = 256

@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 import msgspec
 
+from bench.load.put_machine import PutMachine, encode_put
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
 from replog.apply.submissions import Commands, OpenSession, decode_submission
@@ -33,8 +34,6 @@ from shop_sm.commands import (
     decode_command,
     encode_command,
 )
-
-from ..load.put_machine import PutMachine, encode_put
 
 _PAYLOAD = encode_put(b"key-000001", b"v" * 175)
 _APPLY_BATCHES = 8

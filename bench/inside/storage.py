@@ -21,6 +21,7 @@ from typing import Any
 import lmdb
 from crc32c import crc32c
 
+from bench.load.latencies import Latencies
 from replog.directory.layout import format_directory, open_directory
 from replog.log.journaled import JournaledLogStore
 from replog.log.space import LogLimits
@@ -30,8 +31,6 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.state.store import LmdbStateStore
-
-from ..load.latencies import Latencies
 
 RECORD_BYTES = 200
 BALLOT = Ballot(1, NodeId(1))

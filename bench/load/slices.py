@@ -17,8 +17,9 @@ from typing import Any
 import attrs
 import trio
 
-from ..child_process import Child, precise_cpu_s, started
-from ..errors import ChildFailed
+from bench.child_process import Child, precise_cpu_s, started
+from bench.errors import ChildFailed
+
 from .latencies import Latencies
 from .measurement import Measurement
 from .plan import LoadPlan

@@ -12,8 +12,9 @@ from typing import Any
 
 import trio
 
-from ..child_process import Child, cpu_s
-from ..errors import ChildFailed
+from bench.child_process import Child, cpu_s
+from bench.errors import ChildFailed
+
 from .latencies import Latencies
 from .measurement import Measurement
 from .plan import LoadPlan

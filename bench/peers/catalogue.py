@@ -6,9 +6,10 @@ from collections.abc import Sequence
 
 import attrs
 
-from ..errors import BenchError
-from ..replog_system import Replog, ReplogDirect, ReplogTls
-from ..systems import System
+from bench.errors import BenchError
+from bench.replog_system import Replog, ReplogDirect, ReplogTls
+from bench.systems import System
+
 from .etcd import Etcd, Etcd35
 from .nats import Nats, NatsAlways
 from .pysyncobj import PySyncObj

@@ -14,13 +14,14 @@ from typing import Any
 import attrs
 import trio
 
-from ..child_process import Child, free_ports, started
-from ..errors import ChildFailed
-from ..load.measurement import Measurement
-from ..load.plan import LoadPlan
-from ..load.slices import GeneratorCommand
-from ..load.window import During
-from ..systems import Cluster, Host, System
+from bench.child_process import Child, free_ports, started
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.load.slices import GeneratorCommand
+from bench.load.window import During
+from bench.systems import Cluster, Host, System
+
 from .generators import built_path, generator_command, measure_with, missing_parts, package_version, program_version
 
 _GENERATOR = "etcd_load"

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import trio
 
-from ..child_process import started
-from ..errors import ChildFailed
-from ..load.measurement import Measurement
-from ..load.plan import LoadPlan
-from ..load.slices import GeneratorCommand
-from ..load.window import During, follow_window
+from bench.child_process import started
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.load.slices import GeneratorCommand
+from bench.load.window import During, follow_window
 
 INSTALLER = Path(__file__).parent / "install.sh"
 PREPARED_S_MAX = 60.0

@@ -16,13 +16,14 @@ from pathlib import Path
 import attrs
 import trio
 
-from ..child_process import Child, free_ports, started
-from ..errors import ChildFailed
-from ..load.measurement import Measurement
-from ..load.plan import LoadPlan
-from ..load.slices import GeneratorCommand
-from ..load.window import During
-from ..systems import Cluster, Host, System
+from bench.child_process import Child, free_ports, started
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.load.slices import GeneratorCommand
+from bench.load.window import During
+from bench.systems import Cluster, Host, System
+
 from .generators import built_path, generator_command, measure_with, missing_parts, prepare_with, program_version
 
 _GENERATOR = "nats_load"

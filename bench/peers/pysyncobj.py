@@ -15,12 +15,12 @@ from pathlib import Path
 import attrs
 import trio
 
-from ..child_process import Child, free_ports, python_command, started
-from ..errors import ChildFailed
-from ..load.measurement import Measurement
-from ..load.plan import LoadPlan
-from ..load.window import During, follow_window
-from ..systems import Cluster, Host, System
+from bench.child_process import Child, free_ports, python_command, started
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.load.window import During, follow_window
+from bench.systems import Cluster, Host, System
 
 _START_S_MAX = 30.0
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from bench.intervals import CONFIDENCE, Ratio
 from replog.cli_kit import new_table, print_table
 
-from ..intervals import CONFIDENCE, Ratio
 from .tables import number
 
 RatioRow = tuple[Sequence[str], Mapping[str, Ratio]]

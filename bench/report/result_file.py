@@ -13,11 +13,11 @@ from typing import Any
 
 import attrs
 
+from bench.errors import BenchError
+from bench.interpreter import this_build
+from bench.load.measurement import Series
 from replog.cli_kit import note
 
-from ..errors import BenchError
-from ..interpreter import this_build
-from ..load.measurement import Series
 from .machine import describe_machine, describe_versions
 
 SCHEMA = 1

@@ -6,9 +6,9 @@ import math
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from bench.load.measurement import Series
 from replog.cli_kit import new_table, note, print_json, print_table
 
-from ..load.measurement import Series
 from .result_file import finite
 
 if TYPE_CHECKING:

@@ -21,13 +21,14 @@ from contextlib import nullcontext
 from contextvars import Context
 from typing import Any
 
-from ..errors import StorageError
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.membership import Membership
-from ..paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
-from ..process.logger import Logger
-from ..state.contract import BARE_KEY, GENESIS_KEY, StateStore
-from ..state_machine import StateMachine
+from replog.errors import StorageError
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
+from replog.process.logger import Logger
+from replog.state.contract import BARE_KEY, GENESIS_KEY, StateStore
+from replog.state_machine import StateMachine
+
 from . import fixed_stack
 from .command_loop import CommandLoop, Outcome, SlotRun
 from .digest import RunningDigest

@@ -20,11 +20,12 @@ from contextvars import Context
 from sys import getrefcount
 from typing import Final, NoReturn
 
-from ..errors import Lacking, error_text
-from ..paxos.ballot import Slot
-from ..process.resources import COMMAND_MEMORY_BYTES, has_memory
-from ..state.contract import StateStore
-from ..state_machine import Command, StateMachine
+from replog.errors import Lacking, error_text
+from replog.paxos.ballot import Slot
+from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
+from replog.state.contract import StateStore
+from replog.state_machine import Command, StateMachine
+
 from .digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
 from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
 from .limits import (

@@ -30,7 +30,8 @@ from typing import Any, Final
 import msgspec
 import xxhash
 
-from ..paxos.ballot import Slot
+from replog.paxos.ballot import Slot
+
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 
 DIGEST_VERSION: Final = 1

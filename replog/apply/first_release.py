@@ -23,9 +23,10 @@ from typing import ClassVar, Final, overload
 import msgspec
 import xxhash
 
-from ..errors import StorageError, error_text
-from ..state.contract import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
-from ..state_machine import KEY_BYTES_MAX, Command, StateMachine
+from replog.errors import StorageError, error_text
+from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
+from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
+
 from .command_loop import CommandLoop, SlotRun
 from .first_release_layout import decode_first_release
 from .limits import FAILURE_BYTES_MAX

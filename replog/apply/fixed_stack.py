@@ -35,8 +35,8 @@ from contextvars import Context
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
-from ..process.forking import end_child
-from ..process.host import is_process_dedicated
+from replog.process.forking import end_child
+from replog.process.host import is_process_dedicated
 
 FRAMES = 1000
 """How many frames a call may go down before Python raises RecursionError."""

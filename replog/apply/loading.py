@@ -10,8 +10,8 @@ import traceback
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..errors import ConfigError
-from ..state_machine import StateMachine
+from replog.errors import ConfigError
+from replog.state_machine import StateMachine
 
 _T = TypeVar("_T")
 

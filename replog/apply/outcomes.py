@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ..paxos.ballot import Slot
+from replog.paxos.ballot import Slot
 
 
 class Replies(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=40):

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..errors import StorageError
-from ..state.contract import StateStore
+from replog.errors import StorageError
+from replog.state.contract import StateStore
+
 from .state_access import Reader
 
 _T = TypeVar("_T")

@@ -14,9 +14,10 @@ from typing import Final
 
 import attrs
 
-from ..errors import Refused
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.values import stamp_of
+from replog.errors import Refused
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.values import stamp_of
+
 from .applier import Applier
 from .command_loop import Outcome
 from .interrupts import interrupts_heard_later

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..errors import Refused
-from ..paxos.ballot import Slot
-from ..state.contract import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.errors import Refused
+from replog.paxos.ballot import Slot
+from replog.state.contract import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+
 from .records import (
     Meta,
     Restored,

@@ -11,8 +11,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from ..paxos.ballot import Slot
-from ..state.contract import StateStore
+from replog.paxos.ballot import Slot
+from replog.state.contract import StateStore
+
 from .command_loop import SlotRun
 from .limits import OFFSET_BITS, REPLIES_KEPT_BYTES_MAX, SLOT_COMMANDS_MAX
 from .outcomes import SequenceGap, SessionGone, SessionOpened, SubmissionRefused

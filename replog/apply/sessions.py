@@ -21,8 +21,9 @@ import attrs
 import msgspec
 from attrs.validators import ge
 
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.option_kinds import kinds_checked
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.option_kinds import kinds_checked
+
 from .limits import ALL_REPLIES_KEPT_BYTES_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
 from .outcomes import Replies
 

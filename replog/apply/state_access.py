@@ -19,10 +19,11 @@ from functools import partial
 from typing import Any, Final, NoReturn, TypeVar, overload
 from weakref import ref
 
-from ..errors import StorageError
-from ..state.contract import StateStore
-from ..state.overlay import Generation, Window, lay_over, scan_by_windows
-from ..state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
+from replog.errors import StorageError
+from replog.state.contract import StateStore
+from replog.state.overlay import Generation, Window, lay_over, scan_by_windows
+from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
+
 from .fixed_stack import get_limit, set_limit
 
 Rows = Iterator[tuple[bytes, bytes]]

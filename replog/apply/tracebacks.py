@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import dropwhile, groupby
 from typing import Any, Final
 
-from ..paxos.ballot import Slot
+from replog.paxos.ballot import Slot
 
 TRACEBACK_WINDOW_S: Final = 60.0
 TRACEBACKS_PER_WINDOW_MAX: Final = 10

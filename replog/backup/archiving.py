@@ -22,16 +22,16 @@ from typing import Final
 import attrs
 import trio
 
-from ..client import Client, LogEntry, connect
-from ..client.follow import through_outages
-from ..client.one_node import ask_cluster, ask_position, note_safe
-from ..directory.layout import DirectoryLock
-from ..errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
-from ..log.segments import Segment as Segment
-from ..log.segments import SegmentWriter, end_of, look_at_segment, look_over
-from ..log.segments import chains as chains
-from ..log.segments import check_segment as check_segment
-from ..paxos.ballot import Slot
+from replog.client import Client, LogEntry, connect
+from replog.client.follow import through_outages
+from replog.client.one_node import ask_cluster, ask_position, note_safe
+from replog.directory.layout import DirectoryLock
+from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
+from replog.log.segments import Segment as Segment
+from replog.log.segments import SegmentWriter, end_of, look_at_segment, look_over
+from replog.log.segments import chains as chains
+from replog.log.segments import check_segment as check_segment
+from replog.paxos.ballot import Slot
 
 SEGMENT_BYTES: Final = 32 * 2**20
 SEGMENT_S: Final = 60.0

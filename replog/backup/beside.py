@@ -14,14 +14,14 @@ from typing import Final
 
 import anyio
 
-from ..client import NodeStatus
-from ..client.state_reader import NEWER_S, overdue
-from ..directory.layout import STATE_FOLDER, read_identity, refuse_unformatted
-from ..errors import Refused
-from ..paxos.ballot import node_name
-from ..state.backup_file import BackupWriter
-from ..state.beside import snapshot_beside
-from ..state.snapshot import LmdbStateSnapshot
+from replog.client import NodeStatus
+from replog.client.state_reader import NEWER_S, overdue
+from replog.directory.layout import STATE_FOLDER, read_identity, refuse_unformatted
+from replog.errors import Refused
+from replog.paxos.ballot import node_name
+from replog.state.backup_file import BackupWriter
+from replog.state.beside import snapshot_beside
+from replog.state.snapshot import LmdbStateSnapshot
 
 _PIECE_BYTES: Final = 2**20
 _PAUSE_S: Final = 0.1

@@ -7,11 +7,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ..apply.applier import Applier
-from ..apply.records import read_meta
-from ..errors import Damaged
-from ..state.backup_file import BackupFacts, BackupFile, Progress
-from ..state.store import LmdbStateStore
+from replog.apply.applier import Applier
+from replog.apply.records import read_meta
+from replog.errors import Damaged
+from replog.state.backup_file import BackupFacts, BackupFile, Progress
+from replog.state.store import LmdbStateStore
+
 from .restoring import load_into, session_options
 
 

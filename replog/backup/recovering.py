@@ -19,24 +19,25 @@ from typing import Any, Final
 
 import msgspec
 
-from ..apply.applier import Applier
-from ..apply.records import Meta, read_meta, read_restored
-from ..apply.replaying import Replayed, refuse_other_python, replay
-from ..apply.restoring import begin_new_life
-from ..apply.sessions import SessionOptions
-from ..directory.founding import found_cluster
-from ..directory.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
-from ..directory.survey import Survey, Tell, survey, values_left
-from ..disk.durable_files import replaceable, write_durably
-from ..errors import ConfigError, Damaged, Refused
-from ..log.report import open_pinned_log
-from ..log.segments import chains, digests_of
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.membership import Membership
-from ..paxos.remains import stranded
-from ..paxos.values import NO_OP, stamp_of
-from ..state.backup_file import BackupFile
-from ..state.store import LmdbStateStore
+from replog.apply.applier import Applier
+from replog.apply.records import Meta, read_meta, read_restored
+from replog.apply.replaying import Replayed, refuse_other_python, replay
+from replog.apply.restoring import begin_new_life
+from replog.apply.sessions import SessionOptions
+from replog.directory.founding import found_cluster
+from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
+from replog.directory.survey import Survey, Tell, survey, values_left
+from replog.disk.durable_files import replaceable, write_durably
+from replog.errors import ConfigError, Damaged, Refused
+from replog.log.report import open_pinned_log
+from replog.log.segments import chains, digests_of
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.membership import Membership
+from replog.paxos.remains import stranded
+from replog.paxos.values import NO_OP, stamp_of
+from replog.state.backup_file import BackupFile
+from replog.state.store import LmdbStateStore
+
 from .installing import is_same_log
 from .restoring import load_into
 

@@ -11,20 +11,20 @@ from typing import Any
 
 import attrs
 
-from ..apply.applier import Applier
-from ..apply.records import Meta, read_meta
-from ..apply.replaying import Replayed, refuse_other_python, replay
-from ..apply.restoring import begin_new_life
-from ..apply.sessions import SessionOptions
-from ..directory.founding import found_cluster
-from ..directory.layout import Identity
-from ..errors import Refused, StorageFull
-from ..log.segments import Segment, chain_from, digests_of, read_segment, slots_after
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.membership import Membership
-from ..paxos.values import stamp_of
-from ..state.backup_file import BackupFacts, BackupFile, Progress
-from ..state.store import LmdbStateStore
+from replog.apply.applier import Applier
+from replog.apply.records import Meta, read_meta
+from replog.apply.replaying import Replayed, refuse_other_python, replay
+from replog.apply.restoring import begin_new_life
+from replog.apply.sessions import SessionOptions
+from replog.directory.founding import found_cluster
+from replog.directory.layout import Identity
+from replog.errors import Refused, StorageFull
+from replog.log.segments import Segment, chain_from, digests_of, read_segment, slots_after
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.values import stamp_of
+from replog.state.backup_file import BackupFacts, BackupFile, Progress
+from replog.state.store import LmdbStateStore
 
 _SESSIONS = "[sessions] "
 _TELL_EVERY_SLOTS = 1_000

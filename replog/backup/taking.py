@@ -17,13 +17,14 @@ from typing import Final
 
 import anyio
 
-from ..apply.records import META_KEY, Meta, decode_meta
-from ..client import NodeStatus, TlsChoice
-from ..client.one_node import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
-from ..client.state_reader import StateReader
-from ..errors import Refused, Unavailable
-from ..state.backup_file import BackupFacts, BackupWriter, Progress
-from ..state.contract import GENESIS_KEY
+from replog.apply.records import META_KEY, Meta, decode_meta
+from replog.client import NodeStatus, TlsChoice
+from replog.client.one_node import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
+from replog.client.state_reader import StateReader
+from replog.errors import Refused, Unavailable
+from replog.state.backup_file import BackupFacts, BackupWriter, Progress
+from replog.state.contract import GENESIS_KEY
+
 from .beside import copy_state, owner_of
 from .shelf import checked, partial_of, place_of
 

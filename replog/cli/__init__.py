@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
-from ..command_start import run_command
+from replog.command_start import run_command
 
 _CLI_KIT_ALIASES = (
     "AsJson", "Endpoints", "ExitCode", "LogFormat", "LogFormatOption", "LogLevel", "LogLevelOption", "Timeout",
@@ -29,7 +29,7 @@ def __getattr__(name: str) -> Any:
     The import is lazy, because ``run_command`` must run before any dependency is imported.
     """
     if name in _CLI_KIT_ALIASES:
-        from .. import cli_kit
+        from replog import cli_kit
 
         return getattr(cli_kit, name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

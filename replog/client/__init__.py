@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from ..wire.client_messages import LogEntry as LogEntry
-from ..wire.status import NodeStatus as NodeStatus
-from ..wire.tls import TlsChoice as TlsChoice
-from ..wire.tls import TlsOptions as TlsOptions
+from replog.wire.client_messages import LogEntry as LogEntry
+from replog.wire.status import NodeStatus as NodeStatus
+from replog.wire.tls import TlsChoice as TlsChoice
+from replog.wire.tls import TlsOptions as TlsOptions
+
 from .call import Receipt as Receipt
 from .call import Timing as Timing
 from .client import Client as Client

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..errors import CommandFailed, ReplogError
-from ..paxos.ballot import node_name
-from ..wire.client_messages import SlotTiming
+from replog.errors import CommandFailed, ReplogError
+from replog.paxos.ballot import node_name
+from replog.wire.client_messages import SlotTiming
 
 
 class Timing(NamedTuple):

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from math import inf
 
-from ..errors import ClusterReplaced, OutcomeUnknown, Overloaded, ReplogError, Unavailable
+from replog.errors import ClusterReplaced, OutcomeUnknown, Overloaded, ReplogError, Unavailable
+
 from .call import Call
 from .leaving import Leaving
 from .options import ClientOptions

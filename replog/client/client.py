@@ -16,11 +16,12 @@ from typing import Literal, TypeVar
 
 import anyio
 
-from ..errors import ClusterReplaced, Refused, Unavailable, leaves
-from ..wire.client_messages import ChangeMembersAnswer, Status, TransferAnswer, TransferRequest
-from ..wire.dialing import Dial, dial
-from ..wire.status import NodeStatus
-from ..wire.tls import TlsChoice, credentials_of
+from replog.errors import ClusterReplaced, Refused, Unavailable, leaves
+from replog.wire.client_messages import ChangeMembersAnswer, Status, TransferAnswer, TransferRequest
+from replog.wire.dialing import Dial, dial
+from replog.wire.status import NodeStatus
+from replog.wire.tls import TlsChoice, credentials_of
+
 from .backoff import Backoff
 from .call import Receipt
 from .dialler import Dialler

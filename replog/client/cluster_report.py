@@ -12,9 +12,10 @@ from typing import Literal
 
 import attrs
 
-from ..paxos.log_time import SLEW
-from ..wire.link import HANGS
-from ..wire.status import RestoredFrom, format_span
+from replog.paxos.log_time import SLEW
+from replog.wire.link import HANGS
+from replog.wire.status import RestoredFrom, format_span
+
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .odd_states import agreeing, differences

@@ -15,9 +15,9 @@ from typing import Any
 
 import msgspec
 
-from ..apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from ..errors import ClusterReplaced
-from ..wire.client_messages import (
+from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.errors import ClusterReplaced
+from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ClientMessage,
     Entries,
@@ -34,7 +34,8 @@ from ..wire.client_messages import (
     Status,
     TransferAnswer,
 )
-from ..wire.link import Flow
+from replog.wire.link import Flow
+
 from .connection import Connection
 from .endpoints import Endpoints
 from .options import ClientOptions

@@ -10,10 +10,11 @@ from typing import Protocol
 
 import anyio
 
-from ..errors import ClusterReplaced
-from ..wire.codec import Welcome
-from ..wire.dialing import OtherCluster
-from ..wire.link import Link
+from replog.errors import ClusterReplaced
+from replog.wire.codec import Welcome
+from replog.wire.dialing import OtherCluster
+from replog.wire.link import Link
+
 from .endpoints import Endpoints
 from .traffic import DIAL_ERRORS
 

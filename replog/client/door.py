@@ -11,11 +11,11 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NoReturn
 
-from ..errors import CommandTooLarge
-from ..paxos.ballot import NodeId, parse_node
-from ..paxos.membership import INCARNATION_BYTES_MAX
-from ..wire.addresses import check_address
-from ..wire.client_messages import MEMBERS_MAX
+from replog.errors import CommandTooLarge
+from replog.paxos.ballot import NodeId, parse_node
+from replog.paxos.membership import INCARNATION_BYTES_MAX
+from replog.wire.addresses import check_address
+from replog.wire.client_messages import MEMBERS_MAX
 
 NAME_BYTES_MAX = 200
 COUNT_MAX = 2**63 - 1

@@ -6,8 +6,9 @@ import math
 import random as random_module
 from collections.abc import Iterable, Sequence
 
-from ..wire.addresses import check_address
-from ..wire.dialing import in_words
+from replog.wire.addresses import check_address
+from replog.wire.dialing import in_words
+
 from .door import address_checked
 from .options import ClientOptions
 

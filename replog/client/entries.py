@@ -7,12 +7,12 @@ from typing import Literal
 
 import attrs
 
-from ..apply.first_release_layout import decode_logged_submission
-from ..apply.submissions import Commands, MalformedSubmission
-from ..paxos.ballot import node_name
-from ..paxos.membership import Membership
-from ..paxos.values import Batch, MalformedValue, NoOp, decode_value
-from ..wire.client_messages import LogEntry
+from replog.apply.first_release_layout import decode_logged_submission
+from replog.apply.submissions import Commands, MalformedSubmission
+from replog.paxos.ballot import node_name
+from replog.paxos.membership import Membership
+from replog.paxos.values import Batch, MalformedValue, NoOp, decode_value
+from replog.wire.client_messages import LogEntry
 
 EntryKind = Literal["commands", "no-op", "membership", "malformed"]
 

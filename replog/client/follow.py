@@ -14,9 +14,9 @@ from contextlib import aclosing
 
 import anyio
 
-from ..errors import ClusterReplaced, Compacted, Unavailable
-from ..paxos.ballot import Slot
-from ..wire.client_messages import (
+from replog.errors import ClusterReplaced, Compacted, Unavailable
+from replog.paxos.ballot import Slot
+from replog.wire.client_messages import (
     ClientMessage,
     Entries,
     Follow,
@@ -26,9 +26,10 @@ from ..wire.client_messages import (
     Ping,
     RequestRefused,
 )
-from ..wire.codec import FrameError, Kind, decode_payload, encode_frame
-from ..wire.dialing import Dial
-from ..wire.link import HANGS, Link, LinkClosed
+from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
+from replog.wire.dialing import Dial
+from replog.wire.link import HANGS, Link, LinkClosed
+
 from .backoff import Backoff
 from .endpoints import Endpoints
 from .options import ClientOptions

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from ..apply.submissions import CloseSession, Commands, OpenSession, Submission, session_key
-from ..errors import OutcomeUnknown, ReplogError, SessionExpired
-from ..wire.client_messages import Submit
+from replog.apply.submissions import CloseSession, Commands, OpenSession, Submission, session_key
+from replog.errors import OutcomeUnknown, ReplogError, SessionExpired
+from replog.wire.client_messages import Submit
 
 PIECE_COMMANDS_MAX = 4_096
 """One submission never makes a turn of a replica long."""

@@ -13,8 +13,9 @@ import math
 
 import msgspec
 
-from ..apply.outcomes import SubmissionRefused
-from ..wire.client_messages import Submit
+from replog.apply.outcomes import SubmissionRefused
+from replog.wire.client_messages import Submit
+
 from .identity import Identity
 from .pending import Place
 from .retry import Retry

@@ -17,14 +17,15 @@ from typing import TYPE_CHECKING, TypeVar
 import anyio
 import attrs
 
-from ..errors import ChangeRefused, OutcomeUnknown, Refused, Unavailable
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.effects import NoChangeCode as Code
-from ..paxos.membership import Member
-from ..wire.addresses import check_member_address
-from ..wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest, TransferAnswer
-from ..wire.codec import FrameError
-from ..wire.status import NodeStatus, decode_status
+from replog.errors import ChangeRefused, OutcomeUnknown, Refused, Unavailable
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import NoChangeCode as Code
+from replog.paxos.membership import Member
+from replog.wire.addresses import check_member_address
+from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest, TransferAnswer
+from replog.wire.codec import FrameError
+from replog.wire.status import NodeStatus, decode_status
+
 from .backoff import Backoff
 from .door import address_checked, by_node_checked, count_checked, incarnation_checked, nodes_checked
 from .options import ClientOptions

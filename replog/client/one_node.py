@@ -7,10 +7,10 @@ from functools import partial
 
 import anyio
 
-from ..errors import CommandTooLarge, NotAllowed, OutcomeUnknown, Refused, Unavailable
-from ..wire.asking import Answer as NodeAnswer
-from ..wire.asking import Reply, ask
-from ..wire.client_messages import (
+from replog.errors import CommandTooLarge, NotAllowed, OutcomeUnknown, Refused, Unavailable
+from replog.wire.asking import Answer as NodeAnswer
+from replog.wire.asking import Reply, ask
+from replog.wire.client_messages import (
     NOT_ALLOWED,
     TOO_LARGE,
     NoteSafe,
@@ -24,9 +24,10 @@ from ..wire.client_messages import (
     TransferAnswer,
     TransferRequest,
 )
-from ..wire.codec import FrameError
-from ..wire.status import NodeStatus, decode_status
-from ..wire.tls import Credentials, TlsChoice, read_once
+from replog.wire.codec import FrameError
+from replog.wire.status import NodeStatus, decode_status
+from replog.wire.tls import Credentials, TlsChoice, read_once
+
 from .door import address_checked, node_number, payload_checked, timeout_checked
 from .reads import Answer, query_failed
 

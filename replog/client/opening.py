@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
-from ..errors import Unavailable
-from ..wire.tls import TlsChoice
+from replog.errors import Unavailable
+from replog.wire.tls import TlsChoice
+
 from .client import Client
 from .door import LEFT
 from .options import ClientOptions

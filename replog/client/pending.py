@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
-from ..apply.outcomes import Replies
+from replog.apply.outcomes import Replies
+
 from .call import Call, Receipt, Timing
 
 Place = tuple[int, int]

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from ..paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
+from replog.paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
+
 from .member_report import MemberReport
 from .reachability import Reach, gaps
 

@@ -16,9 +16,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from ..errors import ClusterReplaced, CommandFailed, NotAllowed, OutcomeUnknown, Refused, ReplogError, Unavailable
-from ..paxos.effects import Refusal
-from ..wire.client_messages import (
+from replog.errors import ClusterReplaced, CommandFailed, NotAllowed, OutcomeUnknown, Refused, ReplogError, Unavailable
+from replog.paxos.effects import Refusal
+from replog.wire.client_messages import (
     NOT_ALLOWED,
     REPLACED,
     REQUESTS_MAX,
@@ -34,6 +34,7 @@ from ..wire.client_messages import (
     TransferAnswer,
     TransferRequest,
 )
+
 from .backoff import Backoff
 from .door import too_large
 from .identity import COMMAND_ENVELOPE_BYTES

@@ -42,8 +42,8 @@ import random as random_module
 from collections.abc import Callable
 from functools import partial
 
-from ..apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from ..errors import (
+from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.errors import (
     CommandTooLarge,
     NotAllowed,
     OutcomeUnknown,
@@ -51,8 +51,9 @@ from ..errors import (
     ReplogError,
     StorageFull,
 )
-from ..paxos.ballot import NodeId
-from ..wire.client_messages import NOT_ALLOWED, NodeMessage, NotLeader, SlotTiming, Submit
+from replog.paxos.ballot import NodeId
+from replog.wire.client_messages import NOT_ALLOWED, NodeMessage, NotLeader, SlotTiming, Submit
+
 from .backoff import Backoff
 from .call import Call, timing_of
 from .callers import Callers

@@ -5,7 +5,8 @@ from __future__ import annotations
 import enum
 import math
 
-from ..wire.link import Flow
+from replog.wire.link import Flow
+
 from .options import ClientOptions
 
 SLOWER_TIMES = 4

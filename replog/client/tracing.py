@@ -17,8 +17,9 @@ import attrs
 from opentelemetry import trace
 from opentelemetry.trace import Span, SpanKind, StatusCode
 
-from ..errors import ReplogError
-from ..wire.tls import TlsChoice
+from replog.errors import ReplogError
+from replog.wire.tls import TlsChoice
+
 from .call import Receipt, Timing
 from .client import Client, Consistency
 from .options import ClientOptions

@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator, Sequence
 import anyio
 import anyio.abc
 
-from ..errors import ClusterReplaced, ReplogError
-from ..wire.client_messages import ClientMessage, NodeMessage, Query, Submit
-from ..wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
-from ..wire.dialing import Dial
-from ..wire.link import Link, LinkClosed
+from replog.errors import ClusterReplaced, ReplogError
+from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
+from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
+from replog.wire.dialing import Dial
+from replog.wire.link import Link, LinkClosed
+
 from .conversation import Conversation
 from .endpoints import Endpoints
 from .options import ClientOptions

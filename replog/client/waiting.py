@@ -16,7 +16,8 @@ import anyio
 import sniffio
 import trio
 
-from ..errors import leaves
+from replog.errors import leaves
+
 from .call import Call
 
 _ELSEWHERE = (

@@ -5,11 +5,12 @@ Never: hide a key or a cause.
 
 from __future__ import annotations
 
-from ..apply.loading import load_state_machine as load_state_machine
-from ..node.settings import KIB as KIB
-from ..node.settings import MIB as MIB
-from ..node.settings import NodeOptions as NodeOptions
-from ..node.settings import ReplicaConfig as ReplicaConfig
+from replog.apply.loading import load_state_machine as load_state_machine
+from replog.node.settings import KIB as KIB
+from replog.node.settings import MIB as MIB
+from replog.node.settings import NodeOptions as NodeOptions
+from replog.node.settings import ReplicaConfig as ReplicaConfig
+
 from .keys import ENVIRONMENT_PREFIX as ENVIRONMENT_PREFIX
 from .keys import TABLES as TABLES
 from .keys import environment_variables as environment_variables

@@ -17,9 +17,10 @@ import attrs
 import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 
-from ..node.access import Role, rules_checked
-from ..node.settings import ReplicaConfig
-from ..paxos.ballot import NodeId, parse_node
+from replog.node.access import Role, rules_checked
+from replog.node.settings import ReplicaConfig
+from replog.paxos.ballot import NodeId, parse_node
+
 from .keys import TABLES
 
 _BOUNDS: Final = {">": "above", ">=": "at least"}

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import attrs
 
-from ..apply.sessions import SessionOptions
-from ..log.space import LogLimits
-from ..node.links import TransportOptions
-from ..node.settings import AdminOptions, NodeOptions, ReplicaConfig
-from ..paxos.options import PaxosOptions
-from ..wire.tls import TlsOptions
+from replog.apply.sessions import SessionOptions
+from replog.log.space import LogLimits
+from replog.node.links import TransportOptions
+from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig
+from replog.paxos.options import PaxosOptions
+from replog.wire.tls import TlsOptions
 
 ENVIRONMENT_PREFIX: Final = "REPLOG_"
 

@@ -16,11 +16,12 @@ from typing import Any
 
 import cattrs
 
-from ..directory.formatting import path_of
-from ..errors import ConfigError
-from ..node.settings import ReplicaConfig
-from ..paxos.ballot import NodeId
-from ..wire.tls import FOLDER_FILES
+from replog.directory.formatting import path_of
+from replog.errors import ConfigError
+from replog.node.settings import ReplicaConfig
+from replog.paxos.ballot import NodeId
+from replog.wire.tls import FOLDER_FILES
+
 from .checking import converter
 from .keys import TABLES, environment_variables, settings
 from .problems import problems

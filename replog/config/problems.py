@@ -9,7 +9,8 @@ from typing import Final
 import attrs
 from cattrs import ClassValidationError, ForbiddenExtraKeysError
 
-from ..node.settings import ReplicaConfig
+from replog.node.settings import ReplicaConfig
+
 from .keys import TABLES
 
 _MISSING: Final = {

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from ..errors import ConfigError
-from ..paxos.ballot import NodeId, node_name, parse_node
-from ..paxos.membership import Membership
+from replog.errors import ConfigError
+from replog.paxos.ballot import NodeId, node_name, parse_node
+from replog.paxos.membership import Membership
+
 from . import layout
 
 CLUSTER_BYTES: Final = 16

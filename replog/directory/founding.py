@@ -23,11 +23,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from ..disk.durable_files import sync_folder
-from ..errors import Refused
-from ..log.contract import Identity
-from ..paxos.ballot import NodeId
-from ..paxos.membership import Membership
+from replog.disk.durable_files import sync_folder
+from replog.errors import Refused
+from replog.log.contract import Identity
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+
 from .layout import (
     FOUNDING_FILE,
     IDENTITY_FILE,

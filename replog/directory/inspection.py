@@ -15,19 +15,20 @@ from typing import Final
 
 import attrs
 
-from ..disk.environment import DATA_FILE
-from ..errors import Damaged, Refused, StorageError
-from ..log.contract import Identity
-from ..log.journal_file import JOURNAL_FILE
-from ..log.records import Position
-from ..log.report import PinnedLog, open_pinned_log
-from ..paxos.ballot import BEFORE_LOG, Ballot, Slot, node_name
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..state.beside import read_genesis
-from ..state.report import StateReport as StateReport
-from ..state.report import look_at_state, verify_state
-from ..state.trouble import NOT_FROM_LOG
+from replog.disk.environment import DATA_FILE
+from replog.errors import Damaged, Refused, StorageError
+from replog.log.contract import Identity
+from replog.log.journal_file import JOURNAL_FILE
+from replog.log.records import Position
+from replog.log.report import PinnedLog, open_pinned_log
+from replog.paxos.ballot import BEFORE_LOG, Ballot, Slot, node_name
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.state.beside import read_genesis
+from replog.state.report import StateReport as StateReport
+from replog.state.report import look_at_state, verify_state
+from replog.state.trouble import NOT_FROM_LOG
+
 from .genesis import noted_genesis
 from .layout import (
     IDENTITY_FILE,

@@ -14,13 +14,14 @@ from typing import Final
 
 import msgspec
 
-from ..disk.durable_files import write_durably
-from ..disk.page_cache import settle
-from ..disk.space import lacking_room
-from ..errors import Damaged, Lacking, StorageError
-from ..log.records import seal, unseal
-from ..paxos.ballot import NodeId, node_name
-from ..process.resources import lacking
+from replog.disk.durable_files import write_durably
+from replog.disk.page_cache import settle
+from replog.disk.space import lacking_room
+from replog.errors import Damaged, Lacking, StorageError
+from replog.log.records import seal, unseal
+from replog.paxos.ballot import NodeId, node_name
+from replog.process.resources import lacking
+
 from .genesis import note_genesis
 
 PEERS_FILE: Final = "peers"

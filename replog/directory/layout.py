@@ -33,18 +33,18 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from ..disk.durable_files import sync_folder, write_durably
-from ..disk.environment import DATA_FILE
-from ..disk.failure import Failure
-from ..disk.page_cache import settle
-from ..disk.roots import newest_transaction
-from ..disk.space import NO_SPACE, lacking_room
-from ..errors import Damaged, Refused, ReplogError, StorageError, StorageFull
-from ..log.contract import Identity as Identity
-from ..log.environment import create_log
-from ..log.journaled import JournaledLogStore
-from ..log.on_disk import open_log
-from ..log.records import (
+from replog.disk.durable_files import sync_folder, write_durably
+from replog.disk.environment import DATA_FILE
+from replog.disk.failure import Failure
+from replog.disk.page_cache import settle
+from replog.disk.roots import newest_transaction
+from replog.disk.space import NO_SPACE, lacking_room
+from replog.errors import Damaged, Refused, ReplogError, StorageError, StorageFull
+from replog.log.contract import Identity as Identity
+from replog.log.environment import create_log
+from replog.log.journaled import JournaledLogStore
+from replog.log.on_disk import open_log
+from replog.log.records import (
     FIRST_RELEASE_FORMAT,
     FORMAT_VERSION,
     IDENTITY_KEY,
@@ -52,11 +52,12 @@ from ..log.records import (
     encode_identity,
     is_of_format_before,
 )
-from ..log.space import LogLimits
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import Membership
-from ..process.logger import Logger
-from ..process.resources import lacking
+from replog.log.space import LogLimits
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import Membership
+from replog.process.logger import Logger
+from replog.process.resources import lacking
+
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock
 from .lock import holder_of as holder_of

@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ..errors import Refused
-from ..process.forking import close_descriptor, own
+from replog.errors import Refused
+from replog.process.forking import close_descriptor, own
 
 LOCK_FILE: Final = "lock"
 

@@ -21,19 +21,19 @@ import attrs
 import lmdb
 import msgspec
 
-from ..disk.durable_files import sync_folder, write_durably
-from ..disk.environment import DATA_FILE
-from ..disk.page_cache import settle
-from ..disk.space import DISK_FULL, is_of_no_space
-from ..errors import Lacking, Refused, StorageError, StorageFull
-from ..log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
-from ..log.report import open_pinned_log
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..process.resources import lacking
-from ..state.contract import FIRST_RELEASE_KEY, REPLAYING
-from ..state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
-from ..state.rows import RECORDS, seal
-from ..state.store import LmdbStateStore
+from replog.disk.durable_files import sync_folder, write_durably
+from replog.disk.environment import DATA_FILE
+from replog.disk.page_cache import settle
+from replog.disk.space import DISK_FULL, is_of_no_space
+from replog.errors import Lacking, Refused, StorageError, StorageFull
+from replog.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
+from replog.log.report import open_pinned_log
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.process.resources import lacking
+from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
+from replog.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
+from replog.state.rows import RECORDS, seal
+from replog.state.store import LmdbStateStore
 
 MIGRATED_FILE: Final = "migrated"
 SESSIONS_NOTE: Final = (

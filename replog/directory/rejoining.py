@@ -22,14 +22,15 @@ from typing import Final
 
 import msgspec
 
-from ..disk.durable_files import sync_folder, write_durably
-from ..errors import Damaged, Refused, StorageError
-from ..log.contract import Identity
-from ..log.environment import create_log
-from ..log.records import decode_identity, encode_identity, seal, unseal
-from ..paxos.ballot import NodeId
-from ..paxos.membership import Membership
-from ..process.resources import lacking
+from replog.disk.durable_files import sync_folder, write_durably
+from replog.errors import Damaged, Refused, StorageError
+from replog.log.contract import Identity
+from replog.log.environment import create_log
+from replog.log.records import decode_identity, encode_identity, seal, unseal
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.process.resources import lacking
+
 from .genesis import note_genesis
 from .layout import (
     IDENTITY_FILE,

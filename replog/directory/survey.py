@@ -18,18 +18,19 @@ from pathlib import Path
 
 import attrs
 
-from ..errors import Damaged, Refused, StorageError
-from ..log.contract import Identity
-from ..log.report import PinnedLog, open_pinned_log
-from ..paxos.ballot import BEFORE_LOG, Slot, node_name
-from ..paxos.membership import Membership, newest
-from ..paxos.messages import AcceptedSlot
-from ..paxos.remains import Judgement, Remains, has_quorum, judge
-from ..paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
-from ..state.backup_file import BackupFile
-from ..state.beside import read_genesis, read_members
-from ..state.contract import MEMBERSHIP_KEY
-from ..state.report import verify_state
+from replog.errors import Damaged, Refused, StorageError
+from replog.log.contract import Identity
+from replog.log.report import PinnedLog, open_pinned_log
+from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
+from replog.paxos.membership import Membership, newest
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.remains import Judgement, Remains, has_quorum, judge
+from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
+from replog.state.backup_file import BackupFile
+from replog.state.beside import read_genesis, read_members
+from replog.state.contract import MEMBERSHIP_KEY
+from replog.state.report import verify_state
+
 from .genesis import noted_genesis
 from .layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
 from .migration import refuse_first_release

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from ..errors import Refused
+from replog.errors import Refused
 
 
 def open_anew(path: Path) -> int:

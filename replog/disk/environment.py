@@ -19,8 +19,9 @@ from typing import Any, Final, TypeVar
 
 import lmdb
 
-from ..errors import AddressSpaceFull, Lacking, StorageError
-from ..process.resources import lack_of, lacking
+from replog.errors import AddressSpaceFull, Lacking, StorageError
+from replog.process.resources import lack_of, lacking
+
 from .roots import UnfinishedCommit
 
 _T = TypeVar("_T")

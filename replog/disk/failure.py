@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ..errors import Lacking, ReplogError, StorageError
-from ..process.resources import lacking
+from replog.errors import Lacking, ReplogError, StorageError
+from replog.process.resources import lacking
 
 
 class Failure:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from ..errors import Damaged, Refused
+from replog.errors import Damaged, Refused
 
 PAGE_BYTES: Final = 16_384
 

@@ -14,8 +14,9 @@ import os
 from pathlib import Path
 from typing import Final
 
-from ..errors import Damaged, StorageError
-from ..process.resources import lacking
+from replog.errors import Damaged, StorageError
+from replog.process.resources import lacking
+
 from .durable_files import sync_folder
 from .roots import read_roots
 

@@ -21,7 +21,8 @@ from typing import Final
 
 import attrs
 
-from ..errors import Damaged
+from replog.errors import Damaged
+
 from .leaf_shapes import LeafShapes
 from .roots import INTEGER_KEY, PAGE_HEADER, TREE, Read, Root, Tree, UnfinishedCommit, read_roots
 

@@ -22,8 +22,9 @@ from typing import Any, Final, TypeVar
 import attrs
 import lmdb
 
-from ..errors import Damaged, StorageError
-from ..process.resources import lacking
+from replog.errors import Damaged, StorageError
+from replog.process.resources import lacking
+
 from .environment import DATA_FILE, begin_reading, held_folder, open_environment
 from .pages import Layout, PageReport, check_pages, check_roots, records_from
 from .roots import Read, newest_transaction

@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from ..errors import Damaged
+from replog.errors import Damaged
 
 PAGE_HEADER: Final = struct.Struct("<QHHHH")
 """Number, pad, flags, lower, upper (an overflow page: its count in the last two)."""

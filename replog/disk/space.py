@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from ..errors import Lacking
-from ..process.resources import lacking
+from replog.errors import Lacking
+from replog.process.resources import lacking
 
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 """What the system says where a disk, a quota or a limit of files leaves no room."""

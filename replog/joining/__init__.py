@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..errors import ConfigError
+from replog.errors import ConfigError
+
 from .directories import Rejoined as Rejoined
 from .directories import check_cluster as check_cluster
 from .directories import join_directory as join_directory

@@ -27,11 +27,12 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ..disk.durable_files import write_durably
-from ..errors import ConfigError, Refused
-from ..paxos.ballot import NODE_MAX
-from ..wire.certificate import identity_uri
-from ..wire.tls import FOLDER_FILES, check_key
+from replog.disk.durable_files import write_durably
+from replog.errors import ConfigError, Refused
+from replog.paxos.ballot import NODE_MAX
+from replog.wire.certificate import identity_uri
+from replog.wire.tls import FOLDER_FILES, check_key
+
 from .certificates import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FILE, holder_folders, holders
 
 _NODE: Final = re.compile(r"n[1-9][0-9]*")

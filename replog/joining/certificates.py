@@ -20,10 +20,10 @@ from typing import Final
 
 import attrs
 
-from ..errors import ConfigError
-from ..wire.certificate import Certificate
-from ..wire.tls import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key
-from ..wire.tls_channel import TlsChannel, TlsError
+from replog.errors import ConfigError
+from replog.wire.certificate import Certificate
+from replog.wire.tls import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key
+from replog.wire.tls_channel import TlsChannel, TlsError
 
 KEY_FILE: Final = "ca.key"
 AUTHORITIES_FILE: Final = FOLDER_FILES["ca"]

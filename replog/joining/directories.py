@@ -18,19 +18,20 @@ from pathlib import Path
 import anyio
 import attrs
 
-from ..client import Client, Members
-from ..client.members import LOST_TO_ANOTHER, members_of
-from ..directory.genesis import note_genesis
-from ..directory.inspection import read_genesis_of
-from ..directory.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
-from ..directory.rejoining import RejoiningDirectory
-from ..directory.unused import is_unused, unmake
-from ..errors import ChangeRefused, Refused
-from ..paxos.ballot import NodeId, node_name, parse_node
-from ..paxos.effects import NoChangeCode as Code
-from ..paxos.lineage import Lineage
-from ..paxos.membership import Member, Membership
-from ..wire.status import NodeStatus
+from replog.client import Client, Members
+from replog.client.members import LOST_TO_ANOTHER, members_of
+from replog.directory.genesis import note_genesis
+from replog.directory.inspection import read_genesis_of
+from replog.directory.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
+from replog.directory.rejoining import RejoiningDirectory
+from replog.directory.unused import is_unused, unmake
+from replog.errors import ChangeRefused, Refused
+from replog.paxos.ballot import NodeId, node_name, parse_node
+from replog.paxos.effects import NoChangeCode as Code
+from replog.paxos.lineage import Lineage
+from replog.paxos.membership import Member, Membership
+from replog.wire.status import NodeStatus
+
 from .plans import check_vacant, seconds_left
 
 TRIES_MAX = 5

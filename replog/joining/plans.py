@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Mapping
 import anyio
 import attrs
 
-from ..client import Client, Members, ask_status
-from ..client.members import LOST_TO_ANOTHER
-from ..errors import ChangeRefused, ConfigError, OutcomeUnknown, Refused, Unavailable
-from ..paxos.ballot import parse_node
-from ..paxos.effects import NoChangeCode as Code
-from ..wire.status import NodeStatus
+from replog.client import Client, Members, ask_status
+from replog.client.members import LOST_TO_ANOTHER
+from replog.errors import ChangeRefused, ConfigError, OutcomeUnknown, Refused, Unavailable
+from replog.paxos.ballot import parse_node
+from replog.paxos.effects import NoChangeCode as Code
+from replog.wire.status import NodeStatus
 
 LOOKS_MAX = 5
 """So often a change is asked for anew because the members changed meanwhile."""

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from ..client import TlsOptions
-from ..joining import making
-from ..joining.certificates import KEY_FILE
+from replog.client import TlsOptions
+from replog.joining import making
+from replog.joining.certificates import KEY_FILE
+
 from .folder import CLUSTER_ID_FILE
 
 if TYPE_CHECKING:
-    from ..joining.authority import Authority
+    from replog.joining.authority import Authority
 
 CLIENTS: Final = "admin"
 """As whom the clients of this cluster are known: they may add and remove nodes (``node.access``)."""

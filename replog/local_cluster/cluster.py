@@ -20,17 +20,18 @@ from pathlib import Path
 
 import anyio
 
-from ..client import Client, ClientOptions, TlsOptions, ask_status, connect
-from ..config import environment_variables
-from ..directory.formatting import CLUSTER_BYTES, path_of
-from ..directory.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
-from ..errors import ReplogError, Unavailable
-from ..joining import join_directory
-from ..joining.plans import carry_out, promoting, removing, seconds_left, wait_until_retired
-from ..paxos.ballot import NodeId, node_name, parse_node
-from ..paxos.membership import Membership
-from ..ports import free_ports, is_free
-from ..wire.addresses import PORT_MAX
+from replog.client import Client, ClientOptions, TlsOptions, ask_status, connect
+from replog.config import environment_variables
+from replog.directory.formatting import CLUSTER_BYTES, path_of
+from replog.directory.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
+from replog.errors import ReplogError, Unavailable
+from replog.joining import join_directory
+from replog.joining.plans import carry_out, promoting, removing, seconds_left, wait_until_retired
+from replog.paxos.ballot import NodeId, node_name, parse_node
+from replog.paxos.membership import Membership
+from replog.ports import free_ports, is_free
+from replog.wire.addresses import PORT_MAX
+
 from .certificates import Certificates
 from .children import end_children, start_child
 from .duties import Duties

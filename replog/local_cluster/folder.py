@@ -17,11 +17,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from ..directory.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
-from ..errors import ConfigError
-from ..paxos.ballot import NodeId, node_name
-from ..ports import free_ports, held, is_free
-from ..wire.addresses import split_address
+from replog.directory.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
+from replog.errors import ConfigError
+from replog.paxos.ballot import NodeId, node_name
+from replog.ports import free_ports, held, is_free
+from replog.wire.addresses import split_address
 
 CLUSTER_ID_FILE = "cluster-id"
 _LOG_LINES_SHOWN = 12

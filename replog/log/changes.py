@@ -8,10 +8,11 @@ from typing import Any, Final
 import lmdb
 import msgspec
 
-from ..paxos.ballot import BEFORE_LOG, Ballot, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
+from replog.paxos.ballot import BEFORE_LOG, Ballot, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+
 from .records import (
     MEMBERSHIP_KEY,
     POSITION_KEY,

@@ -12,11 +12,11 @@ from typing import Protocol
 
 import msgspec
 
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.recovered import Recovered
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered import Recovered
 
 
 class Identity(msgspec.Struct, frozen=True):

@@ -15,13 +15,14 @@ import attrs
 import lmdb
 import msgspec
 
-from ..disk.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
-from ..disk.page_cache import settle
-from ..disk.pages import Layout, PageReport, check_pages
-from ..disk.space import lacking_room
-from ..errors import Damaged, StorageError
-from ..paxos.ballot import node_name
-from ..process.resources import lacking
+from replog.disk.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
+from replog.disk.page_cache import settle
+from replog.disk.pages import Layout, PageReport, check_pages
+from replog.disk.space import lacking_room
+from replog.errors import Damaged, StorageError
+from replog.paxos.ballot import node_name
+from replog.process.resources import lacking
+
 from .contract import Identity
 from .records import (
     FORMAT_VERSION,

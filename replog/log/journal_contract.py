@@ -10,10 +10,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Protocol
 
-from ..disk.failure import Failure
-from ..paxos.ballot import Slot
-from ..paxos.effects import LogWrite
-from ..paxos.messages import AcceptedSlot
+from replog.disk.failure import Failure
+from replog.paxos.ballot import Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot
+
 from .contract import DurableLog, Identity
 from .journal_layout import Ring
 from .records import JournalMark, Position

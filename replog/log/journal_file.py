@@ -15,11 +15,12 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from ..disk.durable_files import open_anew, sync_folder
-from ..disk.page_cache import settle
-from ..disk.space import NO_SPACE, write_zeros
-from ..errors import Damaged, StorageError
-from ..process.resources import lacking
+from replog.disk.durable_files import open_anew, sync_folder
+from replog.disk.page_cache import settle
+from replog.disk.space import NO_SPACE, write_zeros
+from replog.errors import Damaged, StorageError
+from replog.process.resources import lacking
+
 from . import journal_layout
 from .contract import Identity
 from .journal_contract import JournalFile

@@ -21,11 +21,12 @@ import attrs
 import msgspec
 from crc32c import crc32c
 
-from ..errors import Damaged, StorageError
-from ..paxos.ballot import Ballot, NodeId, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
+from replog.errors import Damaged, StorageError
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+
 from .contract import Identity
 
 BLOCK_BYTES: Final = 4096

@@ -14,7 +14,8 @@ from typing import Final
 
 import attrs
 
-from ..errors import Damaged, StorageError
+from replog.errors import Damaged, StorageError
+
 from .contract import Identity
 from .environment import NEVER_FRESH
 from .journal_contract import JournalFile

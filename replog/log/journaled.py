@@ -21,12 +21,13 @@ from typing import Final
 
 import msgspec
 
-from ..errors import Damaged
-from ..paxos.ballot import Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.recovered import Recovered
+from replog.errors import Damaged
+from replog.paxos.ballot import Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered import Recovered
+
 from .contract import Identity
 from .journal_contract import JournalFile, LogBehind
 from .journal_file import Journal

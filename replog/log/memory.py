@@ -11,13 +11,14 @@ import math
 
 from crc32c import crc32c
 
-from ..disk.failure import Failure
-from ..errors import Damaged
-from ..paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.recovered import Recovered
+from replog.disk.failure import Failure
+from replog.errors import Damaged
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered import Recovered
+
 from .contract import Identity
 from .records import JournalMark, Position
 

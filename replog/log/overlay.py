@@ -8,9 +8,9 @@ Never: let go of anything before LMDB has it durably.
 
 from __future__ import annotations
 
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.messages import AcceptedSlot
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot
 
 
 class Overlay:

@@ -19,11 +19,12 @@ import attrs
 import msgspec
 from crc32c import crc32c
 
-from ..errors import Damaged, StorageError
-from ..paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.values import encode_value
+from replog.errors import Damaged, StorageError
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.values import encode_value
+
 from .contract import Identity
 
 FORMAT_VERSION: Final = 5

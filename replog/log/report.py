@@ -16,14 +16,15 @@ from typing import Final
 
 import attrs
 
-from ..disk.pages import PageReport
-from ..disk.pinned import PinnedEnvironment, pinned
-from ..errors import Damaged, StorageError
-from ..paxos.ballot import Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.values import genesis_of
+from replog.disk.pages import PageReport
+from replog.disk.pinned import PinnedEnvironment, pinned
+from replog.errors import Damaged, StorageError
+from replog.paxos.ballot import Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.values import genesis_of
+
 from .contract import Identity
 from .environment import LOG_LAYOUT, NEVER_FRESH
 from .journal_file import name_of

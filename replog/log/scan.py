@@ -13,9 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from ..errors import Damaged
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.messages import AcceptedSlot
+from replog.errors import Damaged
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.messages import AcceptedSlot
+
 from .records import SLOT_HEADER_BYTES, Position, check_slot, decode_slot, slot_checksum, slot_key, slot_of_key
 
 Record = bytes | memoryview

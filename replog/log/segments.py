@@ -28,11 +28,11 @@ from typing import Final
 import attrs
 import msgspec
 
-from ..disk.durable_files import open_anew, sync_folder, write_at
-from ..disk.first_page import PAGE_BYTES, encode_page, read_page
-from ..errors import Damaged, Refused
-from ..paxos.ballot import Slot
-from ..paxos.values import stamp_of
+from replog.disk.durable_files import open_anew, sync_folder, write_at
+from replog.disk.first_page import PAGE_BYTES, encode_page, read_page
+from replog.errors import Damaged, Refused
+from replog.paxos.ballot import Slot
+from replog.paxos.values import stamp_of
 
 _ENDING: Final = ".segment"
 _KIND: Final = "segment"

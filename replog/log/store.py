@@ -23,14 +23,15 @@ from typing import Final
 import lmdb
 import msgspec
 
-from ..disk.environment import DATA_FILE, begin_reading
-from ..disk.failure import Failure
-from ..errors import Damaged
-from ..paxos.ballot import BALLOT_ZERO, Ballot, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.recovered import Recovered
+from replog.disk.environment import DATA_FILE, begin_reading
+from replog.disk.failure import Failure
+from replog.errors import Damaged
+from replog.paxos.ballot import BALLOT_ZERO, Ballot, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered import Recovered
+
 from .changes import Change, Joined, join_writes
 from .contract import Identity
 from .environment import LogEnvironment, open_log_environment

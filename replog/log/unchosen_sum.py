@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 
-from ..paxos.ballot import Slot
+from replog.paxos.ballot import Slot
 
 
 class UnchosenSum:

@@ -22,9 +22,10 @@ import threading
 import time
 from collections.abc import Callable
 
-from ..paxos.ballot import Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
+from replog.paxos.ballot import Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+
 from .contract import LogStore
 from .writer_turns import (
     SPACE_RETRY_S,

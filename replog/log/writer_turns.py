@@ -17,10 +17,11 @@ from typing import Final
 
 import msgspec
 
-from ..errors import StorageFull
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
+from replog.errors import StorageFull
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+
 from .contract import LogStore
 from .histogram import Histogram, Quantiles
 

@@ -14,8 +14,8 @@ from typing import Final, get_args
 
 import attrs
 
-from ..paxos.messages import Message
-from ..wire.client_messages import (
+from replog.paxos.messages import Message
+from replog.wire.client_messages import (
     ChangeMembersRequest,
     ClientMessage,
     FetchState,
@@ -27,7 +27,8 @@ from ..wire.client_messages import (
     Submit,
     TransferRequest,
 )
-from ..wire.principal import Principal
+from replog.wire.principal import Principal
+
 from .client_link import ClientLink
 
 

@@ -8,14 +8,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from ..apply.machine_terms import difference, machine_terms
-from ..apply.submissions import ENVELOPE_BYTES
-from ..log.contract import Identity
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.lineage import Lineage
-from ..wire.codec import Hello, Welcome
-from ..wire.link import Link
-from ..wire.principal import Principal
+from replog.apply.machine_terms import difference, machine_terms
+from replog.apply.submissions import ENVELOPE_BYTES
+from replog.log.contract import Identity
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.lineage import Lineage
+from replog.wire.codec import Hello, Welcome
+from replog.wire.link import Link
+from replog.wire.principal import Principal
+
 from .access import roles_of
 from .driver import Driver
 from .events import ClientOpened

@@ -11,12 +11,13 @@ import math
 from collections import Counter, deque
 from collections.abc import Callable
 
-from ..apply.applier import Applier
-from ..apply.command_loop import Outcome
-from ..paxos.ballot import Slot
-from ..paxos.messages import AcceptedSlot
-from ..paxos.outbox import Size
-from ..paxos.replica import Replica
+from replog.apply.applier import Applier
+from replog.apply.command_loop import Outcome
+from replog.paxos.ballot import Slot
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.outbox import Size
+from replog.paxos.replica import Replica
+
 from .clients import Clients
 from .gathering import SHORT_TURN_S, Gathering
 from .settings import NodeOptions

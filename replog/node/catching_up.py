@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.replica import Replica
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.replica import Replica
 
 STEP_IDLES_MAX: Final = 6
 """For so many times ``idle_max_s`` a node that is linked need not come further: it installs the state, or is sent a

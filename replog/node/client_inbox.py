@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 
-from ..wire.client_messages import ChangeMembersRequest, ClientMessage, Query, Submit
+from replog.wire.client_messages import ChangeMembersRequest, ClientMessage, Query, Submit
+
 from .client_reads import size_of_requests
 from .events import ClientClosed, ClientMessages, ClientOpened
 from .shares import Kept

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from ..apply.records import Restored
-from ..paxos.ballot import NodeId, Slot
+from replog.apply.records import Restored
+from replog.paxos.ballot import NodeId, Slot
 
 
 class ClientLink(Protocol):

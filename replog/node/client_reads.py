@@ -13,9 +13,10 @@ from typing import Protocol
 
 import attrs
 
-from ..log.histogram import Histogram
-from ..paxos.effects import ReadReady, Refusal
-from ..wire.client_messages import NodeMessage, Query, QueryAnswers, QueryRefused
+from replog.log.histogram import Histogram
+from replog.paxos.effects import ReadReady, Refusal
+from replog.wire.client_messages import NodeMessage, Query, QueryAnswers, QueryRefused
+
 from .access import Caller
 from .client_link import ClientLink, NodePosition
 from .refusals import REASONS

@@ -16,14 +16,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeVar
 
-from ..apply.command_loop import Outcome
-from ..apply.outcomes import SessionGone, SubmissionRefused
-from ..apply.submissions import Submission, first_sequence_of, session_of
-from ..errors import StorageError, error_text
-from ..paxos.effects import Refusal
-from ..paxos.outbox import Size
-from ..wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
-from ..wire.codec import Kind, encode_frame
+from replog.apply.command_loop import Outcome
+from replog.apply.outcomes import SessionGone, SubmissionRefused
+from replog.apply.submissions import Submission, first_sequence_of, session_of
+from replog.errors import StorageError, error_text
+from replog.paxos.effects import Refusal
+from replog.paxos.outbox import Size
+from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
+from replog.wire.codec import Kind, encode_frame
+
 from .client_link import ClientLink, NodePosition
 from .client_reads import ClientReads
 from .event_log import EventLog

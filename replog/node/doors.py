@@ -9,15 +9,16 @@ from typing import Protocol
 
 import trio
 
-from ..log.contract import Identity
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import ADDRESS_CHARACTERS_MAX
-from ..paxos.memory import Memory
-from ..paxos.messages import Message
-from ..wire.client_messages import ClientMessage, Pong
-from ..wire.codec import Hello, Kind, Welcome, encode_frame
-from ..wire.link import Link
-from ..wire.principal import ANONYMOUS, Principal
+from replog.log.contract import Identity
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import ADDRESS_CHARACTERS_MAX
+from replog.paxos.memory import Memory
+from replog.paxos.messages import Message
+from replog.wire.client_messages import ClientMessage, Pong
+from replog.wire.codec import Hello, Kind, Welcome, encode_frame
+from replog.wire.link import Link
+from replog.wire.principal import ANONYMOUS, Principal
+
 from .admission import Admission
 from .driver import Driver
 from .event_log import EventLog

@@ -23,15 +23,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from ..apply.applier import Applier
-from ..apply.records import Restored
-from ..errors import Damaged
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.effects import Effects, NoticeKind, Refusal
-from ..paxos.membership import newest
-from ..paxos.messages import AcceptedSlot, SnapshotChunk
-from ..paxos.replica import Replica
-from ..state.contract import StateStore
+from replog.apply.applier import Applier
+from replog.apply.records import Restored
+from replog.errors import Damaged
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import Effects, NoticeKind, Refusal
+from replog.paxos.membership import newest
+from replog.paxos.messages import AcceptedSlot, SnapshotChunk
+from replog.paxos.replica import Replica
+from replog.state.contract import StateStore
+
 from .applying import Applying
 from .clients import Clients
 from .event_log import EventLog

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from ..process.resources import LOG_LINES_LOST, losses
+from replog.process.resources import LOG_LINES_LOST, losses
 
 
 class EventLog(Protocol):

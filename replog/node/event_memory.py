@@ -11,7 +11,7 @@ import time
 from collections import Counter, deque
 from typing import Any, Final
 
-from ..wire.status import ToldEvent
+from replog.wire.status import ToldEvent
 
 KEPT: Final = 200
 

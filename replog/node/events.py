@@ -11,11 +11,12 @@ from typing import Any
 
 import msgspec
 
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.membership import Member
-from ..paxos.memory import NO_MEMORY, Memory
-from ..paxos.messages import AcceptedSlot, Message
-from ..wire.client_messages import ClientMessage
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Member
+from replog.paxos.memory import NO_MEMORY, Memory
+from replog.paxos.messages import AcceptedSlot, Message
+from replog.wire.client_messages import ClientMessage
+
 from .access import ALL_ROLES, Role
 from .jobs import Job
 

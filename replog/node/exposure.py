@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 
-from ..directory.migration import began_in_first_release
-from ..errors import ConfigError
+from replog.directory.migration import began_in_first_release
+from replog.errors import ConfigError
+
 from .settings import ReplicaConfig
 
 UNPROTECTED = (

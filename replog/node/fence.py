@@ -15,16 +15,17 @@ from typing import Any, Protocol, TypedDict, TypeVar, cast
 import attrs
 import msgspec
 
-from ..apply.applier import Applier
-from ..apply.command_loop import Outcome
-from ..apply.records import Safe
-from ..errors import StorageError
-from ..paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
-from ..paxos.describe import describe_message, describe_write
-from ..paxos.effects import LogWrite, ReadSlots
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot, Message
-from ..state.contract import StateStore
+from replog.apply.applier import Applier
+from replog.apply.command_loop import Outcome
+from replog.apply.records import Safe
+from replog.errors import StorageError
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
+from replog.paxos.describe import describe_message, describe_write
+from replog.paxos.effects import LogWrite, ReadSlots
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot, Message
+from replog.state.contract import StateStore
+
 from .applying import COUNTED
 from .client_link import ClientLink
 from .event_log import EventLog

@@ -13,10 +13,11 @@ from typing import Any, Protocol, TypeVar
 
 import attrs
 
-from ..apply.records import Restored
-from ..paxos.ballot import Slot
-from ..paxos.messages import AcceptedSlot
-from ..wire.client_messages import REPLACED, Entries, Follow, LogEntry, NodeMessage, NotLeader, RequestRefused
+from replog.apply.records import Restored
+from replog.paxos.ballot import Slot
+from replog.paxos.messages import AcceptedSlot
+from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NodeMessage, NotLeader, RequestRefused
+
 from .access import Caller
 from .client_link import ClientLink, NodePosition
 from .turns import TURN_COST, Turns

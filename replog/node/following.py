@@ -8,13 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ..errors import SetBack
-from ..paxos.ballot import NODE_MAX, NodeId, node_name
-from ..paxos.effects import NoChange, NoChangeCode
-from ..paxos.membership import ADDRESS_CHARACTERS_MAX, INCARNATION_BYTES_MAX, Member
-from ..paxos.memory import Memory
-from ..paxos.replica import Replica
-from ..wire.addresses import split_address
+from replog.errors import SetBack
+from replog.paxos.ballot import NODE_MAX, NodeId, node_name
+from replog.paxos.effects import NoChange, NoChangeCode
+from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, INCARNATION_BYTES_MAX, Member
+from replog.paxos.memory import Memory
+from replog.paxos.replica import Replica
+from replog.wire.addresses import split_address
+
 from .events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered
 from .ports import PeerPort
 from .reach import Reach

@@ -16,8 +16,8 @@ import math
 from collections.abc import Collection
 from typing import Final
 
-from ..paxos.ballot import BEFORE_LOG
-from ..paxos.replica import Replica
+from replog.paxos.ballot import BEFORE_LOG
+from replog.paxos.replica import Replica
 
 GATHERED_BYTES_MAX: Final = 128 * 1024
 """So much takes longer to apply than to begin with."""

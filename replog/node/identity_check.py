@@ -17,9 +17,10 @@ from typing import Final
 
 import attrs
 
-from ..paxos.ballot import BALLOT_ZERO, NodeId, node_name
-from ..paxos.peers import GUESTS_MAX
-from ..paxos.replica import Replica
+from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
+from replog.paxos.peers import GUESTS_MAX
+from replog.paxos.replica import Replica
+
 from .event_log import EventLog
 from .events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from .ports import LogPort

@@ -11,13 +11,14 @@ from typing import Final
 
 import trio
 
-from ..log.contract import Identity
-from ..paxos.ballot import NodeId, node_name
-from ..wire.asking import Answer, ask
-from ..wire.client_messages import Status, StatusRequest
-from ..wire.codec import FrameError
-from ..wire.link import HANGS
-from ..wire.status import decode_status
+from replog.log.contract import Identity
+from replog.paxos.ballot import NodeId, node_name
+from replog.wire.asking import Answer, ask
+from replog.wire.client_messages import Status, StatusRequest
+from replog.wire.codec import FrameError
+from replog.wire.link import HANGS
+from replog.wire.status import decode_status
+
 from .events import Event, IdentityAnswered, IdentityUnanswered
 from .identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from .trust import Trust

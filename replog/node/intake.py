@@ -15,9 +15,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ..apply.submissions import Submission
-from ..paxos.replica import Replica
-from ..wire.client_messages import Submit
+from replog.apply.submissions import Submission
+from replog.paxos.replica import Replica
+from replog.wire.client_messages import Submit
+
 from .access import Caller
 from .shares import Kept
 from .turns import Turns

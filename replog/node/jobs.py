@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import attrs
 
-from ..errors import Damaged
-from ..paxos.ballot import NodeId
-from ..paxos.effects import ReceivedChunk
-from ..state.contract import StateSnapshot, StateStore
+from replog.errors import Damaged
+from replog.paxos.ballot import NodeId
+from replog.paxos.effects import ReceivedChunk
+from replog.state.contract import StateSnapshot, StateStore
+
 from .client_link import ClientLink
 from .state_askers import Asked
 

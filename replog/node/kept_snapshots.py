@@ -14,9 +14,10 @@ from typing import Final
 
 import attrs
 
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.replica import Replica
-from ..state.contract import StateSnapshot
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.replica import Replica
+from replog.state.contract import StateSnapshot
+
 from .client_link import ClientLink
 from .state_askers import Asked
 

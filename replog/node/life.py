@@ -11,10 +11,11 @@ from collections.abc import Callable, Mapping
 import attrs
 import crc32c
 
-from ..paxos.ballot import NodeId
-from ..paxos.options import PaxosOptions
-from ..paxos.recovered import Recovered
-from ..paxos.replica import Replica
+from replog.paxos.ballot import NodeId
+from replog.paxos.options import PaxosOptions
+from replog.paxos.recovered import Recovered
+from replog.paxos.replica import Replica
+
 from .driver import Driver
 from .fence import Around
 from .recording import Recorder

@@ -19,7 +19,8 @@ from typing import Any, Final
 
 import attrs
 
-from ..paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import NodeId, node_name
+
 from .event_log import EventLog
 
 INTERVAL_S: Final = 60.0

@@ -18,16 +18,16 @@ import attrs
 import trio
 from attrs.validators import ge, gt
 
-from ..errors import StorageError, error_text
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.memory import Memory
-from ..paxos.messages import Message
-from ..paxos.option_kinds import kinds_checked
-from ..paxos.peers import GUESTS_MAX
-from ..process.logger import Logger
-from ..wire.budget import Budget
-from ..wire.client_messages import ClientMessage
-from ..wire.codec import (
+from replog.errors import StorageError, error_text
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.memory import Memory
+from replog.paxos.messages import Message
+from replog.paxos.option_kinds import kinds_checked
+from replog.paxos.peers import GUESTS_MAX
+from replog.process.logger import Logger
+from replog.wire.budget import Budget
+from replog.wire.client_messages import ClientMessage
+from replog.wire.codec import (
     HELLO_BYTES_MAX,
     VISITOR_NAME,
     FrameError,
@@ -38,8 +38,9 @@ from ..wire.codec import (
     encode_frame,
     hello_of,
 )
-from ..wire.link import Link, LinkClosed, Untrusted, address_of
-from ..wire.principal import ANONYMOUS, Principal
+from replog.wire.link import Link, LinkClosed, Untrusted, address_of
+from replog.wire.principal import ANONYMOUS, Principal
+
 from .accepting import accepted
 from .dialling import Dialling
 from .event_log import SteadyLog

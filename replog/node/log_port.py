@@ -14,13 +14,14 @@ from typing import Protocol
 
 import trio
 
-from ..errors import Damaged
-from ..log.contract import LogStore
-from ..log.writer import LogWriter, WriterStatistics
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.effects import LogWrite, ReadSlots
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
+from replog.errors import Damaged
+from replog.log.contract import LogStore
+from replog.log.writer import LogWriter, WriterStatistics
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.effects import LogWrite, ReadSlots
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+
 from .event_log import EventLog
 from .events import Compacted, Event, FloorInstalled, LogFull, SlotDamaged, SlotsRead, Written
 from .settings import ReplicaConfig

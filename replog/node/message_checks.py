@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, assert_never
 
-from ..paxos.ballot import BALLOT_ZERO, BEFORE_LOG, ERA_ROUNDS, Ballot, NodeId
-from ..paxos.messages import (
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, ERA_ROUNDS, Ballot, NodeId
+from replog.paxos.messages import (
     Accept,
     Accepted,
     BelowFloor,
@@ -31,9 +31,9 @@ from ..paxos.messages import (
     SnapshotChunk,
     TransferLeadership,
 )
-from ..paxos.replica import Replica
-from ..wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, ClientMessage, Query
-from ..wire.codec import FrameError
+from replog.paxos.replica import Replica
+from replog.wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, ClientMessage, Query
+from replog.wire.codec import FrameError
 
 ROUNDS_AHEAD_MAX: Final = 2**32
 """No cluster begins so many ballots while one of its nodes looks away. A ballot further on is a mistake, and following

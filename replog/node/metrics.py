@@ -16,14 +16,15 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from ..apply.applier import Applier
-from ..log.writer import WriterStatistics
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.effects import Refusal
-from ..paxos.replica import Replica, ReplicaStatistics
-from ..process.resources import losses
-from ..wire.link import Link
-from ..wire.tls import Credentials
+from replog.apply.applier import Applier
+from replog.log.writer import WriterStatistics
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import Refusal
+from replog.paxos.replica import Replica, ReplicaStatistics
+from replog.process.resources import losses
+from replog.wire.link import Link
+from replog.wire.tls import Credentials
+
 from .driver import Driver
 from .exposition import Family, Kind, One
 from .observed import Observed

@@ -5,9 +5,10 @@ Never: be needed for safety.
 
 from __future__ import annotations
 
-from ..errors import MemberRemoved, StateDiverged
-from ..paxos.effects import Notice, NoticeKind
-from ..wire.client_messages import MembersChanged
+from replog.errors import MemberRemoved, StateDiverged
+from replog.paxos.effects import Notice, NoticeKind
+from replog.wire.client_messages import MembersChanged
+
 from .clients import Clients
 from .event_log import EventLog
 from .following import Following

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from ..apply.applier import Applier
-from ..log.contract import Identity
-from ..paxos.ballot import NodeId
-from ..wire.status import NodeStatus
+from replog.apply.applier import Applier
+from replog.log.contract import Identity
+from replog.paxos.ballot import NodeId
+from replog.wire.status import NodeStatus
+
 from .doors import Doors
 from .event_memory import EventMemory
 from .links import Transport

@@ -18,8 +18,14 @@ from typing import Final
 
 import attrs
 
-from ..process.resources import FILES_RESERVE, descriptors_open, descriptors_to_come, small_limits, take_descriptors
-from ..wire.link import Link
+from replog.process.resources import (
+    FILES_RESERVE,
+    descriptors_open,
+    descriptors_to_come,
+    small_limits,
+    take_descriptors,
+)
+from replog.wire.link import Link
 
 VISITORS_MAX: Final = 16
 _GUESTS_MAX: Final = 256

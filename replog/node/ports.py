@@ -12,10 +12,11 @@ from typing import Protocol
 
 import attrs
 
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.effects import LogWrite, ReadSlots
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot, Message
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import LogWrite, ReadSlots
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot, Message
+
 from .client_link import ClientLink
 from .jobs import Job
 from .reach import Way

@@ -18,14 +18,15 @@ from typing import Any, Final, Protocol
 import attrs
 import trio
 
-from ..errors import StorageError
-from ..log.contract import LogStore
-from ..log.histogram import Quantiles
-from ..paxos.ballot import BEFORE_LOG, Slot
-from ..paxos.replica import Replica
-from ..paxos.values import stamp_of
-from ..state.contract import StateStore
-from ..wire.status import Activity
+from replog.errors import StorageError
+from replog.log.contract import LogStore
+from replog.log.histogram import Quantiles
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.replica import Replica
+from replog.paxos.values import stamp_of
+from replog.state.contract import StateStore
+from replog.wire.status import Activity
+
 from .driver import Driver
 from .log_port import LogPort
 from .long_turns import LongTurns

@@ -7,8 +7,8 @@ from typing import Protocol
 
 import trio
 
-from ..apply.fixed_stack import get_limit, set_limit
-from ..errors import StorageError, error_text
+from replog.apply.fixed_stack import get_limit, set_limit
+from replog.errors import StorageError, error_text
 
 ANSWER_BYTES_MAX = 32 * 2**20
 

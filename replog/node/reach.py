@@ -20,8 +20,8 @@ from typing import Final
 
 import attrs
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import Membership
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import Membership
 
 SECOND_S: Final = 1.0
 """Whoever does not dial first waits so long for a link; an election is over by then."""

@@ -15,12 +15,13 @@ from typing import Final, Protocol
 
 import trio
 
-from ..paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
-from ..paxos.memory import Memory
-from ..wire.asking import Answer
-from ..wire.client_messages import Status
-from ..wire.codec import FrameError
-from ..wire.status import decode_status
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
+from replog.paxos.memory import Memory
+from replog.wire.asking import Answer
+from replog.wire.client_messages import Status
+from replog.wire.codec import FrameError
+from replog.wire.status import decode_status
+
 from .driver import Driver
 from .event_log import EventLog
 from .events import Event, Remembered

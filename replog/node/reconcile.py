@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import msgspec
 
-from ..errors import Damaged, Lacking, StorageFull
-from ..log.contract import LogStore
-from ..paxos.ballot import Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership, newest
-from ..paxos.recovered import Recovered
-from ..paxos.values import STAMPS_SLOTS, decode_membership, stamp_of
+from replog.errors import Damaged, Lacking, StorageFull
+from replog.log.contract import LogStore
+from replog.paxos.ballot import Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership, newest
+from replog.paxos.recovered import Recovered
+from replog.paxos.values import STAMPS_SLOTS, decode_membership, stamp_of
 
 
 def reconcile(

@@ -22,13 +22,13 @@ import crc32c
 import msgspec
 from msgspec.structs import replace
 
-from ..apply.limits import KEY_BYTES
-from ..apply.outcomes import Replies, SessionOpened
-from ..apply.submissions import Commands, MalformedSubmission, SessionSettings, decode_submission, session_key
-from ..paxos.effects import LogWrite
-from ..paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
-from ..paxos.values import Batch, MalformedValue, decode_value, encode_value
-from ..wire.client_messages import ClientMessage, Query, Submit
+from replog.apply.limits import KEY_BYTES
+from replog.apply.outcomes import Replies, SessionOpened
+from replog.apply.submissions import Commands, MalformedSubmission, SessionSettings, decode_submission, session_key
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
+from replog.paxos.values import Batch, MalformedValue, decode_value, encode_value
+from replog.wire.client_messages import ClientMessage, Query, Submit
 
 _VALUES_REMEMBERED = 64
 """A value is looked at when it comes, when it is written and for each peer that it is sent to."""

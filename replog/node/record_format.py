@@ -21,12 +21,13 @@ from typing import Any
 import crc32c
 import msgspec
 
-from ..apply.command_loop import Outcome
-from ..apply.records import Restored
-from ..errors import ConfigError
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.membership import Membership
-from ..paxos.recovered import Recovered
+from replog.apply.command_loop import Outcome
+from replog.apply.records import Restored
+from replog.errors import ConfigError
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.recovered import Recovered
+
 from .events import (
     ChangeMembers,
     ClientClosed,

@@ -12,10 +12,11 @@ from typing import Any
 
 import msgspec
 
-from ..paxos.ballot import NodeId
-from ..paxos.describe import describe_message
-from ..paxos.effects import NoticeKind
-from ..wire.codec import HEADER_BYTES, Kind, decode_payload
+from replog.paxos.ballot import NodeId
+from replog.paxos.describe import describe_message
+from replog.paxos.effects import NoticeKind
+from replog.wire.codec import HEADER_BYTES, Kind, decode_payload
+
 from .driver import Driver
 from .events import ClientMessages, PeerMessages
 from .jobs import BeginInstall, Job, OpenSnapshot, PrepareInstall, ReadChunk, StoreChunk

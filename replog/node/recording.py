@@ -20,12 +20,13 @@ from typing import Any, TypeVar
 import attrs
 import msgspec
 
-from ..apply.command_loop import Outcome
-from ..disk.durable_files import open_anew, replaceable
-from ..errors import ConfigError, error_text
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.recovered import Recovered
-from ..process.logger import Logger
+from replog.apply.command_loop import Outcome
+from replog.disk.durable_files import open_anew, replaceable
+from replog.errors import ConfigError, error_text
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.recovered import Recovered
+from replog.process.logger import Logger
+
 from .driver import Driver
 from .event_log import SteadyLog
 from .events import ClientClosed, ClientMessages, ClientOpened, Event, PeerMessages, SlotsRead, StateJobDone

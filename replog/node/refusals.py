@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..apply.outcomes import SubmissionRefused
-from ..apply.submissions import MalformedSubmission, decode_submission, first_sequence_of
-from ..paxos.effects import Refusal
-from ..wire.client_messages import (
+from replog.apply.outcomes import SubmissionRefused
+from replog.apply.submissions import MalformedSubmission, decode_submission, first_sequence_of
+from replog.paxos.effects import Refusal
+from replog.wire.client_messages import (
     ChangeMembersRequest,
     ClientMessage,
     FetchState,
@@ -25,6 +25,7 @@ from ..wire.client_messages import (
     Submit,
     TransferRequest,
 )
+
 from .access import GIVEN, Caller, role_for
 
 REASONS: Final = {

@@ -17,10 +17,11 @@ from typing import Final, Protocol
 
 import trio
 
-from ..errors import ConfigError
-from ..paxos.ballot import NodeId
-from ..wire.link import Link
-from ..wire.tls import Credentials
+from replog.errors import ConfigError
+from replog.paxos.ballot import NodeId
+from replog.wire.link import Link
+from replog.wire.tls import Credentials
+
 from .event_log import EventLog
 from .places import Places
 from .trust import Trust

@@ -8,12 +8,13 @@ from typing import Any
 
 import attrs
 
-from ..apply.records import Restored
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.proposer import Role
-from ..paxos.replica import Replica
-from ..process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
-from ..wire.status import NodeStatus, RestoredFrom, format_span
+from replog.apply.records import Restored
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.proposer import Role
+from replog.paxos.replica import Replica
+from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
+from replog.wire.status import NodeStatus, RestoredFrom, format_span
+
 from .admission import PeerMemory
 from .applying import COUNTED
 from .driver import Driver

@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterable
 
-from ..paxos.ballot import NodeId
-from ..paxos.effects import Effects, LogWrite
-from ..paxos.messages import Message, Outbound
-from ..paxos.outbox import Size
-from ..paxos.replica import Replica
+from replog.paxos.ballot import NodeId
+from replog.paxos.effects import Effects, LogWrite
+from replog.paxos.messages import Message, Outbound
+from replog.paxos.outbox import Size
+from replog.paxos.replica import Replica
+
 from .ports import PeerPort
 from .settings import NodeOptions
 from .thrifty import KEPT_MESSAGES_MAX, Thrifty

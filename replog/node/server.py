@@ -19,21 +19,22 @@ from typing import Any, TypeVar
 
 import trio
 
-from ..apply.applier import Applier
-from ..apply.fixed_stack import share_process
-from ..apply.tracebacks import TracebackLog
-from ..errors import Unavailable, leaves
-from ..log.contract import LogStore
-from ..paxos.ballot import node_name
-from ..paxos.replica import Replica
-from ..process.forking import end_child, own
-from ..process.logger import Logger
-from ..state.contract import StateStore
-from ..state_machine import StateMachine
-from ..wire.asking import Answer, ask
-from ..wire.budget import Budget
-from ..wire.client_messages import Status, StatusRequest
-from ..wire.status import NodeStatus
+from replog.apply.applier import Applier
+from replog.apply.fixed_stack import share_process
+from replog.apply.tracebacks import TracebackLog
+from replog.errors import Unavailable, leaves
+from replog.log.contract import LogStore
+from replog.paxos.ballot import node_name
+from replog.paxos.replica import Replica
+from replog.process.forking import end_child, own
+from replog.process.logger import Logger
+from replog.state.contract import StateStore
+from replog.state_machine import StateMachine
+from replog.wire.asking import Answer, ask
+from replog.wire.budget import Budget
+from replog.wire.client_messages import Status, StatusRequest
+from replog.wire.status import NodeStatus
+
 from .admission import Admission, PeerMemory
 from .alarm import Alarm
 from .doors import Doors

@@ -12,14 +12,14 @@ import math
 from collections import Counter
 from collections.abc import Callable
 
-from ..apply.outcomes import SessionGone, SubmissionRefused
-from ..apply.records import Safe
-from ..apply.submissions import CloseSession, Commands, Submission
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.effects import NoHandOver, Refusal
-from ..paxos.outbox import Size
-from ..paxos.replica import Replica
-from ..wire.client_messages import (
+from replog.apply.outcomes import SessionGone, SubmissionRefused
+from replog.apply.records import Safe
+from replog.apply.submissions import CloseSession, Commands, Submission
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.effects import NoHandOver, Refusal
+from replog.paxos.outbox import Size
+from replog.paxos.replica import Replica
+from replog.wire.client_messages import (
     NO_STATE,
     NOT_ALLOWED,
     STATUS_PARTS,
@@ -39,6 +39,7 @@ from ..wire.client_messages import (
     TransferRequest,
     admit,
 )
+
 from .access import Caller
 from .audit import Audit
 from .client_inbox import ClientEvent, ClientInbox

@@ -9,13 +9,14 @@ from typing import Any, Final
 import attrs
 from attrs.validators import ge, gt
 
-from ..apply.sessions import SessionOptions
-from ..log.space import LogLimits
-from ..paxos.ballot import NodeId, parse_node
-from ..paxos.option_kinds import kinds_checked
-from ..paxos.options import PaxosOptions
-from ..wire.addresses import check_address, check_member_address
-from ..wire.tls import TlsOptions, whole_path
+from replog.apply.sessions import SessionOptions
+from replog.log.space import LogLimits
+from replog.paxos.ballot import NodeId, parse_node
+from replog.paxos.option_kinds import kinds_checked
+from replog.paxos.options import PaxosOptions
+from replog.wire.addresses import check_address, check_member_address
+from replog.wire.tls import TlsOptions, whole_path
+
 from .access import Role, rules_checked
 from .links import TransportOptions
 

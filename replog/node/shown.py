@@ -11,8 +11,9 @@ from typing import Any
 
 import attrs
 
-from ..paxos.ballot import node_name
-from ..wire.status import encode_status
+from replog.paxos.ballot import node_name
+from replog.wire.status import encode_status
+
 from .exposition import exposition
 from .health import Check, live_checks, ready_checks
 from .metrics import families

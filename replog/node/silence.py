@@ -13,7 +13,8 @@ Never: work per message or turn; read a clock.
 
 from __future__ import annotations
 
-from ..paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import NodeId, node_name
+
 from .event_log import EventLog
 from .ports import PeerPort
 

@@ -15,14 +15,15 @@ from typing import Final, Protocol
 
 import msgspec
 
-from ..apply.command_loop import Outcome
-from ..apply.outcomes import Replies
-from ..log.histogram import Histogram
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.messages import AcceptedSlot
-from ..paxos.replica import Replica
-from ..wire.client_messages import SlotTiming
-from ..wire.status import SlowSlot
+from replog.apply.command_loop import Outcome
+from replog.apply.outcomes import Replies
+from replog.log.histogram import Histogram
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.replica import Replica
+from replog.wire.client_messages import SlotTiming
+from replog.wire.status import SlowSlot
+
 from .clients import Clients
 from .serving import Serving
 

@@ -9,8 +9,9 @@ from typing import Final
 
 import msgspec
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.effects import SendChunk
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import SendChunk
+
 from .client_link import ClientLink
 
 SAVERS_MAX: Final = 4

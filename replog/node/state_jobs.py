@@ -17,18 +17,19 @@ from typing import Any, Protocol
 import crc32c
 import msgspec
 
-from ..apply.applier import Applier
-from ..apply.records import Safe
-from ..apply.submissions import CloseSession
-from ..errors import AddressSpaceFull, Damaged, Lacking, StorageFull
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.effects import ReceivedChunk, SendChunk
-from ..paxos.messages import SnapshotChunk
-from ..paxos.outbox import Size
-from ..paxos.peers import GUESTS_MAX
-from ..paxos.replica import Replica
-from ..state.contract import StateSnapshot, StateStore
-from ..wire.client_messages import StatePiece
+from replog.apply.applier import Applier
+from replog.apply.records import Safe
+from replog.apply.submissions import CloseSession
+from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import ReceivedChunk, SendChunk
+from replog.paxos.messages import SnapshotChunk
+from replog.paxos.outbox import Size
+from replog.paxos.peers import GUESTS_MAX
+from replog.paxos.replica import Replica
+from replog.state.contract import StateSnapshot, StateStore
+from replog.wire.client_messages import StatePiece
+
 from .catching_up import CatchingUp
 from .clients import Clients
 from .event_log import EventLog

@@ -9,7 +9,8 @@ from collections.abc import Callable
 
 import trio
 
-from ..state.contract import StateStore
+from replog.state.contract import StateStore
+
 from .events import Event, StateJobDone
 from .jobs import Job
 from .threads import in_thread

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from ..process.forking import own
-from ..process.resources import lack_of
+from replog.process.forking import own
+from replog.process.resources import lack_of
 
 _T = TypeVar("_T")
 _NO_THREAD_PAUSE_S = 0.1

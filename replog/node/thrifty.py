@@ -20,8 +20,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterable
 
-from ..paxos.ballot import BEFORE_LOG, NodeId, Slot
-from ..paxos.messages import Message
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.messages import Message
 
 _GENEROUS_TIMES_MAX = 100
 """After those asked first were slow, nothing is kept for a while: twice as long as after the last time, at most so many

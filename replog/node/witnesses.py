@@ -10,16 +10,16 @@ from typing import Final
 
 import crc32c
 
-from ..apply.records import META_KEY, Meta, encode_meta, read_membership
-from ..errors import StorageError
-from ..log.contract import LogStore
-from ..paxos.ballot import BEFORE_LOG, NodeId
-from ..paxos.membership import newest
-from ..paxos.messages import SnapshotChunk
-from ..paxos.replica import Replica
-from ..paxos.values import encode_value
-from ..state.beside import records_beside
-from ..state.contract import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.apply.records import META_KEY, Meta, encode_meta, read_membership
+from replog.errors import StorageError
+from replog.log.contract import LogStore
+from replog.paxos.ballot import BEFORE_LOG, NodeId
+from replog.paxos.membership import newest
+from replog.paxos.messages import SnapshotChunk
+from replog.paxos.replica import Replica
+from replog.paxos.values import encode_value
+from replog.state.beside import records_beside
+from replog.state.contract import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
 REASON: Final = "this node is a witness: it keeps the log and no state"
 

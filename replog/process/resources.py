@@ -18,7 +18,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from ..errors import Lacking
+from replog.errors import Lacking
+
 from .cgroup import memory_limit_bytes
 from .host import is_process_dedicated
 

@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 
 from crc32c import crc32c
 
-from ..paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot, node_name
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
-from ..paxos.outbox import Size
-from ..paxos.values import NO_OP, decode_membership, stamp_of
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot, node_name
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
+from replog.paxos.outbox import Size
+from replog.paxos.values import NO_OP, decode_membership, stamp_of
+
 from .disk import SimLogStore
 from .member_checks import MembershipChecker
 from .read_checks import ReadChecker

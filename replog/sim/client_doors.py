@@ -12,10 +12,11 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
-from ..node.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
-from ..node.message_checks import check_client_messages
-from ..wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
-from ..wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
+from replog.node.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
+from replog.node.message_checks import check_client_messages
+from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
+from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
+
 from .checkers import Violation, ViolationFound
 
 if TYPE_CHECKING:

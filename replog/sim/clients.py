@@ -11,13 +11,14 @@ from collections.abc import Collection, Sequence
 
 import attrs
 
-from ..client.call import Call
-from ..client.identity import Identity
-from ..client.options import ClientOptions
-from ..client.reads import Read
-from ..errors import Overloaded
-from ..paxos.ballot import NodeId
-from ..paxos.membership import Membership
+from replog.client.call import Call
+from replog.client.identity import Identity
+from replog.client.options import ClientOptions
+from replog.client.reads import Read
+from replog.errors import Overloaded
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+
 from .client_links import LinkWeather
 from .history import History
 from .host import Host

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import attrs
 
-from ..apply.sessions import SessionOptions
-from ..node.settings import NodeOptions
-from ..paxos.options import PaxosOptions
+from replog.apply.sessions import SessionOptions
+from replog.node.settings import NodeOptions
+from replog.paxos.options import PaxosOptions
+
 from .log_disk import JOURNAL_BYTES_SMALL
 
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import msgspec
 
-from ..errors import StorageError
-from ..log.contract import Identity
-from ..log.memory import MemoryLogStore
-from ..paxos.ballot import BALLOT_ZERO, NodeId, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
-from ..paxos.recovered import Recovered
+from replog.errors import StorageError
+from replog.log.contract import Identity
+from replog.log.memory import MemoryLogStore
+from replog.paxos.ballot import BALLOT_ZERO, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered import Recovered
 
 
 class SimLogStore(MemoryLogStore):

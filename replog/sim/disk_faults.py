@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import NodeId, node_name
+
 from .conditions import DiskWeather
 from .ground import Ground
 from .host import Host

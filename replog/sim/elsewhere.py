@@ -21,11 +21,12 @@ from typing import IO
 import attrs
 import msgspec
 
-from ..apply.applier import Applier
-from ..apply.sessions import SessionOptions
-from ..errors import Lacking
-from ..paxos.ballot import Slot
-from ..state.memory import MemoryStateStore
+from replog.apply.applier import Applier
+from replog.apply.sessions import SessionOptions
+from replog.errors import Lacking
+from replog.paxos.ballot import Slot
+from replog.state.memory import MemoryStateStore
+
 from .users_workload import load_workload
 from .workload import UNSTEADY, Unsteady
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import Membership
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import Membership
+
 from .conditions import DiskWeather
 from .disk_faults import DiskFaults
 from .ground import Ground

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.values import genesis_of
-from ..wire.client_messages import Entries, Follow, LogEntry, MembersChanged, NodeMessage, NotLeader, Pong
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.values import genesis_of
+from replog.wire.client_messages import Entries, Follow, LogEntry, MembersChanged, NodeMessage, NotLeader, Pong
+
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .client_links import ClientLink, LinkWeather
 from .host import Host

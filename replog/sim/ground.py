@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import Membership
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import Membership
+
 from .host import Host
 from .network import Network
 from .world import World

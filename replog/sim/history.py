@@ -12,13 +12,13 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
-from ..apply.applier import Applier
-from ..apply.limits import REPLY_BYTES_MAX
-from ..apply.outcomes import Replies
-from ..apply.sessions import SessionOptions
-from ..client.call import Call, Receipt
-from ..client.reads import Read
-from ..errors import (
+from replog.apply.applier import Applier
+from replog.apply.limits import REPLY_BYTES_MAX
+from replog.apply.outcomes import Replies
+from replog.apply.sessions import SessionOptions
+from replog.client.call import Call, Receipt
+from replog.client.reads import Read
+from replog.errors import (
     CommandFailed,
     CommandTooLarge,
     OutcomeUnknown,
@@ -27,11 +27,12 @@ from ..errors import (
     StorageFull,
     Unavailable,
 )
-from ..node.queries import checked
-from ..paxos.ballot import Slot
-from ..paxos.values import Batch, decode_value, encode_value
-from ..state.memory import MemoryStateStore
-from ..state_machine import Command, State, StateMachine, StateView
+from replog.node.queries import checked
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch, decode_value, encode_value
+from replog.state.memory import MemoryStateStore
+from replog.state_machine import Command, State, StateMachine, StateView
+
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
 from .workload import UNSTEADY, Workload

@@ -14,19 +14,20 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from ..errors import MemberRemoved, StateDiverged, StorageError
-from ..log.journaled import JournaledLogStore
-from ..node.driver import Driver
-from ..node.events import Event, LogFull, PeerClosed, PeerOpened
-from ..node.fence import Around
-from ..node.life import Origin, begin_life
-from ..node.ports import Ports
-from ..node.recording import Recorder
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.messages import Message
-from ..paxos.replica import Replica
-from ..state.memory import MemoryStateStore
-from ..state_machine import StateMachine
+from replog.errors import MemberRemoved, StateDiverged, StorageError
+from replog.log.journaled import JournaledLogStore
+from replog.node.driver import Driver
+from replog.node.events import Event, LogFull, PeerClosed, PeerOpened
+from replog.node.fence import Around
+from replog.node.life import Origin, begin_life
+from replog.node.ports import Ports
+from replog.node.recording import Recorder
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.messages import Message
+from replog.paxos.replica import Replica
+from replog.state.memory import MemoryStateStore
+from replog.state_machine import StateMachine
+
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .client_doors import FarEnd, SimClients, SimLink
 from .conditions import DiskWeather, HostOptions

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..paxos.ballot import NodeId
+from replog.paxos.ballot import NodeId
+
 from .ground import Ground
 
 

@@ -16,9 +16,9 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from ..errors import Damaged, StorageError, StorageFull
-from ..log.contract import Identity
-from ..log.journal_layout import (
+from replog.errors import Damaged, StorageError, StorageFull
+from replog.log.contract import Identity
+from replog.log.journal_layout import (
     BLOCK_BYTES,
     HEAD,
     SECTOR_BYTES,
@@ -30,12 +30,13 @@ from ..log.journal_layout import (
     encode_header,
     unframe,
 )
-from ..log.journaled import JournaledLogStore
-from ..log.records import JournalMark
-from ..paxos.ballot import NodeId, Slot
-from ..paxos.effects import LogWrite
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
+from replog.log.journaled import JournaledLogStore
+from replog.log.records import JournalMark
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+
 from .disk import SimLogStore
 
 JOURNAL_BYTES_SMALL = 2**16

@@ -11,10 +11,11 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import NamedTuple
 
-from ..paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, node_name
-from ..paxos.membership import Membership
-from ..paxos.messages import Accept, AcceptedSlot
-from ..paxos.values import decode_membership
+from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, node_name
+from replog.paxos.membership import Membership
+from replog.paxos.messages import Accept, AcceptedSlot
+from replog.paxos.values import decode_membership
+
 from .violations import violation
 
 

@@ -5,9 +5,10 @@ Never: ask for what an operator could not ask for.
 
 from __future__ import annotations
 
-from ..node.events import ChangeMembers
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.membership import Member, Membership
+from replog.node.events import ChangeMembers
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.membership import Member, Membership
+
 from .disk_faults import DiskFaults
 from .ground import Ground
 

@@ -11,9 +11,10 @@ from collections import Counter
 import attrs
 from msgspec.structs import replace
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.describe import describe_message
-from ..paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.describe import describe_message
+from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
+
 from .world import World
 
 ARRIVING_S = 0.05

@@ -15,14 +15,22 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from ..node.events import IdentityAnswered, IdentityUnanswered, PeerArriving, PeerMessages, RefusedByPeer, Remembered
-from ..node.identity_requests import RETRY_INTERVAL_S
-from ..node.message_checks import Horizon
-from ..node.reach import Way
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.lineage import Lineage
-from ..paxos.memory import Memory
-from ..paxos.messages import Message
+from replog.node.events import (
+    IdentityAnswered,
+    IdentityUnanswered,
+    PeerArriving,
+    PeerMessages,
+    RefusedByPeer,
+    Remembered,
+)
+from replog.node.identity_requests import RETRY_INTERVAL_S
+from replog.node.message_checks import Horizon
+from replog.node.reach import Way
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.lineage import Lineage
+from replog.paxos.memory import Memory
+from replog.paxos.messages import Message
+
 from .network import ARRIVING_S
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..errors import Damaged, StorageError, StorageFull
-from ..log.writer_turns import (
+from replog.errors import Damaged, StorageError, StorageFull
+from replog.log.writer_turns import (
     SPACE_RETRY_S,
     Abstention,
     Checkpoint,
@@ -26,8 +26,8 @@ from ..log.writer_turns import (
     Work,
     WriterTurns,
 )
-from ..log.writer_turns import Job as LogJob
-from ..node.events import (
+from replog.log.writer_turns import Job as LogJob
+from replog.node.events import (
     Compacted,
     Event,
     FloorInstalled,
@@ -36,12 +36,12 @@ from ..node.events import (
     StateJobDone,
     Written,
 )
-from ..node.jobs import BeginInstall, Flush, Job, PrepareInstall, StoreChunk
-from ..paxos.ballot import Slot, node_name
-from ..paxos.describe import describe_write
-from ..paxos.effects import LogWrite, ReadSlots
-from ..paxos.membership import Membership
-from ..paxos.messages import AcceptedSlot
+from replog.node.jobs import BeginInstall, Flush, Job, PrepareInstall, StoreChunk
+from replog.paxos.ballot import Slot, node_name
+from replog.paxos.describe import describe_write
+from replog.paxos.effects import LogWrite, ReadSlots
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
 
 if TYPE_CHECKING:
     from .host import Host

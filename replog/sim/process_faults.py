@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from ..node.events import HandOver
-from ..paxos.ballot import NodeId, node_name
+from replog.node.events import HandOver
+from replog.paxos.ballot import NodeId, node_name
+
 from .ground import Ground
 
 _TEN_YEARS_MS = 10 * 365 * 86_400_000

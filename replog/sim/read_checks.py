@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from ..paxos.ballot import NodeId, node_name
-from ..paxos.effects import ReadReady
-from ..paxos.membership import Membership
-from ..paxos.messages import Confirm
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import ReadReady
+from replog.paxos.membership import Membership
+from replog.paxos.messages import Confirm
+
 from .violations import violation
 
 

@@ -20,20 +20,20 @@ from typing import Any, NoReturn, TypeVar, cast
 import attrs
 import msgspec
 
-from ..apply.command_loop import Outcome
-from ..errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
-from ..node.events import Event, StateJobDone
-from ..node.fence import Around, Jobs, Sight, fenced
-from ..node.jobs import Job, OpenSnapshot, ReadChunk, Scrub
-from ..node.life import Origin, begin_life
-from ..node.ports import Ports
-from ..node.record_contents import Contents
-from ..node.record_format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
-from ..node.record_lines import event_line, stands_line
-from ..node.recording import NEWEST, OLDER
-from ..node.settings import NodeOptions
-from ..paxos.ballot import Slot, node_name
-from ..paxos.options import PaxosOptions
+from replog.apply.command_loop import Outcome
+from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
+from replog.node.events import Event, StateJobDone
+from replog.node.fence import Around, Jobs, Sight, fenced
+from replog.node.jobs import Job, OpenSnapshot, ReadChunk, Scrub
+from replog.node.life import Origin, begin_life
+from replog.node.ports import Ports
+from replog.node.record_contents import Contents
+from replog.node.record_format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
+from replog.node.record_lines import event_line, stands_line
+from replog.node.recording import NEWEST, OLDER
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import Slot, node_name
+from replog.paxos.options import PaxosOptions
 
 _T = TypeVar("_T")
 Say = Callable[[str], None]

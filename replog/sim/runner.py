@@ -17,9 +17,10 @@ from functools import partial
 
 import msgspec
 
-from ..apply.interrupts import interrupts_heard_again
-from ..errors import ConfigError, Lacking
-from ..paxos.ballot import NodeId, Slot
+from replog.apply.interrupts import interrupts_heard_again
+from replog.errors import ConfigError, Lacking
+from replog.paxos.ballot import NodeId, Slot
+
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .clients import Client, ClientWeather
 from .conditions import HostOptions

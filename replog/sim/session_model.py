@@ -16,13 +16,14 @@ from typing import NamedTuple
 import attrs
 import msgspec
 
-from ..apply.command_loop import Outcome
-from ..apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
-from ..apply.sessions import SessionOptions
-from ..apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, decode_submission
-from ..paxos.ballot import Slot
-from ..paxos.values import Batch
-from ..state_machine import Command
+from replog.apply.command_loop import Outcome
+from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
+from replog.apply.sessions import SessionOptions
+from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, decode_submission
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch
+from replog.state_machine import Command
+
 from .violations import Violation
 
 Place = tuple[int, int]

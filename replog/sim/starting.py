@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..errors import SetBack, StorageError
-from ..log.journaled import JournaledLogStore
-from ..node.reconcile import reconcile
-from ..paxos.ballot import node_name
-from ..paxos.recovered import Recovered
+from replog.errors import SetBack, StorageError
+from replog.log.journaled import JournaledLogStore
+from replog.node.reconcile import reconcile
+from replog.paxos.ballot import node_name
+from replog.paxos.recovered import Recovered
+
 from .watched import WatchedApplier
 
 if TYPE_CHECKING:

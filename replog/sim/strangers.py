@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ..apply.outcomes import SessionGone, SubmissionRefused
-from ..apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, session_key
-from ..paxos.ballot import NodeId
-from ..wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
+from replog.apply.outcomes import SessionGone, SubmissionRefused
+from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, session_key
+from replog.paxos.ballot import NodeId
+from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
+
 from .checkers import Violation, ViolationFound
 from .client_doors import SimLink
 from .history import History

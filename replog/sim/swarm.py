@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 import attrs
 
-from ..apply.sessions import SessionOptions
-from ..client.options import ClientOptions
-from ..node.settings import NodeOptions
-from ..paxos.ballot import NodeId
-from ..paxos.membership import Membership
-from ..paxos.options import PaxosOptions
+from replog.apply.sessions import SessionOptions
+from replog.client.options import ClientOptions
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.paxos.options import PaxosOptions
+
 from .client_links import LinkWeather
 from .clients import ClientWeather
 from .conditions import HostOptions

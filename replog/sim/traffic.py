@@ -14,16 +14,17 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any
 
-from ..apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
-from ..client.connection import State
-from ..client.conversation import Conversation
-from ..client.endpoints import Endpoints
-from ..client.options import ClientOptions
-from ..client.reads import Read
-from ..client.silence import Verdict
-from ..paxos.ballot import NodeId
-from ..paxos.membership import Membership
-from ..wire.client_messages import NodeMessage, NotLeader, QueryRefused
+from replog.apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
+from replog.client.connection import State
+from replog.client.conversation import Conversation
+from replog.client.endpoints import Endpoints
+from replog.client.options import ClientOptions
+from replog.client.reads import Read
+from replog.client.silence import Verdict
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.wire.client_messages import NodeMessage, NotLeader, QueryRefused
+
 from .client_links import ClientLink, LinkWeather
 from .host import Host, address_of
 from .world import World

@@ -10,9 +10,10 @@ import importlib
 import random as random_module
 from typing import Final
 
-from ..apply.loading import load_state_machine, users_own
-from ..errors import ConfigError
-from ..state_machine import StateMachine
+from replog.apply.loading import load_state_machine, users_own
+from replog.errors import ConfigError
+from replog.state_machine import StateMachine
+
 from .workload import BytesWorkload, RegisterWorkload, Workload
 
 COMMAND_BYTES_MAX: Final = 2**20 - 1024

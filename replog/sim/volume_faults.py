@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from ..node.identity_check import UNREACHABLE_WAIT_S
-from ..paxos.ballot import node_name
-from ..state.memory import MemoryStateStore
+from replog.node.identity_check import UNREACHABLE_WAIT_S
+from replog.paxos.ballot import node_name
+from replog.state.memory import MemoryStateStore
+
 from .disk_faults import DiskFaults
 from .ground import Ground
 from .host import REFORMATTED_INCARNATION, Host

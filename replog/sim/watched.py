@@ -8,16 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ..apply.applier import Applier
-from ..apply.command_loop import Outcome
-from ..node.driver import Driver
-from ..paxos.ballot import NodeId, Slot, node_name
-from ..paxos.describe import describe_notice
-from ..paxos.effects import Effects, Notice, NoticeKind, Refusal
-from ..paxos.membership import Membership
-from ..paxos.messages import Message
-from ..paxos.outbox import Size
-from ..paxos.replica import Replica
+from replog.apply.applier import Applier
+from replog.apply.command_loop import Outcome
+from replog.node.driver import Driver
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.describe import describe_notice
+from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
+from replog.paxos.membership import Membership
+from replog.paxos.messages import Message
+from replog.paxos.outbox import Size
+from replog.paxos.replica import Replica
+
 from .checkers import Violation, ViolationFound
 from .violations import violation
 from .workload import Unsteady

@@ -14,8 +14,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from ..apply.fixed_stack import FRAMES
-from ..state_machine import Command, State, StateMachine, StateView
+from replog.apply.fixed_stack import FRAMES
+from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Workload(Protocol):

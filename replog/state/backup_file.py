@@ -17,10 +17,11 @@ from typing import Final
 
 import msgspec
 
-from ..disk.durable_files import sync_folder, write_at
-from ..disk.first_page import PAGE_BYTES, beginning_of, encode_page, read_page
-from ..errors import Damaged, Refused
-from ..paxos.ballot import Slot
+from replog.disk.durable_files import sync_folder, write_at
+from replog.disk.first_page import PAGE_BYTES, beginning_of, encode_page, read_page
+from replog.errors import Damaged, Refused
+from replog.paxos.ballot import Slot
+
 from .contract import StateStore
 from .overlay import Row
 from .rows import RECORDS, SUM_BYTES, is_sound

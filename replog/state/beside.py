@@ -13,10 +13,11 @@ from typing import Any
 
 import lmdb
 
-from ..disk.pinned import pinned_records, pinned_rows
-from ..errors import Damaged, StorageError
-from ..paxos.membership import Membership
-from ..paxos.values import decode_membership
+from replog.disk.pinned import pinned_records, pinned_rows
+from replog.errors import Damaged, StorageError
+from replog.paxos.membership import Membership
+from replog.paxos.values import decode_membership
+
 from .contract import GENESIS_KEY, MEMBERSHIP_KEY
 from .environment import STATE_LAYOUT
 from .rows import RECORDS, SUM_BYTES, TREE_NAMES, is_sound

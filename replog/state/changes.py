@@ -7,7 +7,8 @@ from typing import Final
 
 import lmdb
 
-from ..paxos.ballot import Slot
+from replog.paxos.ballot import Slot
+
 from .environment import StateEnvironment, put_position
 from .overlay import Changes, Row
 from .rows import SUM_BYTES, seal_all

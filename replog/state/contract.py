@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Protocol
 
-from ..errors import Damaged
-from ..paxos.ballot import Slot
+from replog.errors import Damaged
+from replog.paxos.ballot import Slot
+
 from .overlay import NO_CHANGES, Changes, Window
 
 BARE_KEY: Final = b"bare"

@@ -12,8 +12,9 @@ from itertools import islice
 
 import msgspec
 
-from ..errors import Damaged
-from ..paxos.ballot import BEFORE_LOG, Slot
+from replog.errors import Damaged
+from replog.paxos.ballot import BEFORE_LOG, Slot
+
 from .overlay import NO_CHANGES, Changes, Window
 
 Pairs = dict[bytes, bytes]

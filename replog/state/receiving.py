@@ -14,12 +14,13 @@ from typing import Final
 import lmdb
 import msgspec
 
-from ..disk.durable_files import sync_folder
-from ..disk.environment import DATA_FILE
-from ..disk.page_cache import settle
-from ..disk.space import DISK_FULL, is_of_no_space
-from ..errors import Damaged, StorageError, StorageFull
-from ..paxos.ballot import BEFORE_LOG, Slot
+from replog.disk.durable_files import sync_folder
+from replog.disk.environment import DATA_FILE
+from replog.disk.page_cache import settle
+from replog.disk.space import DISK_FULL, is_of_no_space
+from replog.errors import Damaged, StorageError, StorageFull
+from replog.paxos.ballot import BEFORE_LOG, Slot
+
 from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_folder
 from .rows import first_damaged
 from .snapshot import STREAM_VERSION, Begin, Body, End, Rows, decode_frame

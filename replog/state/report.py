@@ -9,9 +9,10 @@ from typing import Final
 
 import attrs
 
-from ..disk.pinned import PinnedEnvironment, pinned
-from ..disk.roots import UnfinishedCommit
-from ..paxos.ballot import BEFORE_LOG, Slot
+from replog.disk.pinned import PinnedEnvironment, pinned
+from replog.disk.roots import UnfinishedCommit
+from replog.paxos.ballot import BEFORE_LOG, Slot
+
 from .contract import BARE_KEY
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from .rows import RECORDS, is_sound

@@ -31,8 +31,9 @@ import crc32c
 import lmdb
 import msgspec
 
-from ..errors import Damaged, ReplogError, StorageError
-from ..paxos.ballot import Slot
+from replog.errors import Damaged, ReplogError, StorageError
+from replog.paxos.ballot import Slot
+
 from .environment import POSITION_KEY, decode_position
 from .overlay import Row
 from .rows import RECORDS, TREE_NAMES, first_damaged, seal

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import lmdb
 
-from ..disk.environment import begin_reading, enlarge_map, is_looked_at
-from ..disk.space import DISK_FULL, take_blocks
-from ..errors import AddressSpaceFull, StorageFull
+from replog.disk.environment import begin_reading, enlarge_map, is_looked_at
+from replog.disk.space import DISK_FULL, take_blocks
+from replog.errors import AddressSpaceFull, StorageFull
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024

@@ -24,14 +24,15 @@ from typing import Final
 
 import lmdb
 
-from ..disk.durable_files import sync_folder
-from ..disk.environment import DATA_FILE, put_in_place
-from ..disk.failure import Failure
-from ..disk.page_cache import settle
-from ..disk.space import lacking_room
-from ..errors import AddressSpaceFull, Damaged, ReplogError, StorageError, StorageFull
-from ..paxos.ballot import Slot
-from ..process.resources import lacking
+from replog.disk.durable_files import sync_folder
+from replog.disk.environment import DATA_FILE, put_in_place
+from replog.disk.failure import Failure
+from replog.disk.page_cache import settle
+from replog.disk.space import lacking_room
+from replog.errors import AddressSpaceFull, Damaged, ReplogError, StorageError, StorageFull
+from replog.paxos.ballot import Slot
+from replog.process.resources import lacking
+
 from .changes import write_changes
 from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, remove_folder
 from .overlay import NO_CHANGES, Changes, Generation, Row, Window, lay_over, scan_by_windows

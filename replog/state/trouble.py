@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from ..disk.environment import DATA_FILE
-from ..errors import Damaged, ReplogError, StorageError
-from ..process.resources import lacking
+from replog.disk.environment import DATA_FILE
+from replog.errors import Damaged, ReplogError, StorageError
+from replog.process.resources import lacking
+
 from .rows import TREE_NAMES
 
 _SHOWN_KEY_BYTES: Final = 80

@@ -14,7 +14,8 @@ from typing import Generic, TypeVar
 import anyio
 import attrs
 
-from ..paxos.effects import Refusal
+from replog.paxos.effects import Refusal
+
 from .client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
 from .codec import VISITOR_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
 from .dialing import DIAL_TIMEOUT_S, STILL_LOOKING, connected_socket, greet, in_words, told_address

@@ -13,12 +13,18 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from ..apply.limits import KEY_BYTES
-from ..apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from ..apply.submissions import ClientSubmission, MalformedSubmission, SessionSettings, decode_submission, session_key
-from ..paxos.ballot import Count, NodeId, Slot
-from ..paxos.membership import Member
-from ..paxos.messages import Name
+from replog.apply.limits import KEY_BYTES
+from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.apply.submissions import (
+    ClientSubmission,
+    MalformedSubmission,
+    SessionSettings,
+    decode_submission,
+    session_key,
+)
+from replog.paxos.ballot import Count, NodeId, Slot
+from replog.paxos.membership import Member
+from replog.paxos.messages import Name
 
 REQUESTS_MAX = 65_536
 """Reads in one message."""

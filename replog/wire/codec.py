@@ -27,10 +27,11 @@ import crc32c
 import msgspec
 from msgspec import Meta
 
-from ..errors import ReplogError
-from ..paxos.lineage import UNKNOWN, Lineage
-from ..paxos.memory import NO_MEMORY, Memory
-from ..paxos.messages import Message
+from replog.errors import ReplogError
+from replog.paxos.lineage import UNKNOWN, Lineage
+from replog.paxos.memory import NO_MEMORY, Memory
+from replog.paxos.messages import Message
+
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
 
 FRAME_VERSION = 2

@@ -18,8 +18,9 @@ from typing import Any
 
 import anyio
 
-from ..errors import ClusterReplaced, ConfigError, Refused
-from ..paxos.ballot import NodeId
+from replog.errors import ClusterReplaced, ConfigError, Refused
+from replog.paxos.ballot import NodeId
+
 from .addresses import split_address
 from .codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from .link import Link, LinkClosed, Untrusted

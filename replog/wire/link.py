@@ -28,8 +28,9 @@ import anyio
 import sniffio
 import trio
 
-from ..paxos.lineage import UNKNOWN
-from ..process.forking import close_descriptor, own
+from replog.paxos.lineage import UNKNOWN
+from replog.process.forking import close_descriptor, own
+
 from .budget import Budget
 from .codec import FRAME_BYTES_MAX, FrameSplitter, Kind
 from .principal import ANONYMOUS

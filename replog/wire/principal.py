@@ -9,7 +9,7 @@ from typing import Literal
 
 import attrs
 
-from ..paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import NodeId, node_name
 
 
 @attrs.frozen

@@ -16,7 +16,8 @@ from typing import Final, Literal, TypeAlias
 
 import attrs
 
-from ..errors import ConfigError
+from replog.errors import ConfigError
+
 from .certificate import Certificate, authority_end, read_certificate
 from .handshake_turns import HandshakeTurns
 from .principal import Principal

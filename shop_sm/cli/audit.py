@@ -20,8 +20,8 @@ from replog.cli_kit import (
     print_text,
 )
 from replog.errors import ReplogError, Unavailable
+from shop_sm.auditing import ReplicaAudit, audit_replica, disagreements
 
-from ..auditing import ReplicaAudit, audit_replica, disagreements
 from .connecting import LogReplica, all_replicas
 from .presenting import fields_of
 

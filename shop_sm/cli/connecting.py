@@ -10,9 +10,8 @@ import anyio
 
 import replog
 from replog.errors import ConfigError
-
-from ..client import ShopClient
-from ..replicas import CheckedLog
+from shop_sm.client import ShopClient
+from shop_sm.replicas import CheckedLog
 
 Outcome = TypeVar("Outcome")
 

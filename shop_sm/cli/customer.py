@@ -9,13 +9,13 @@ from cyclopts import Parameter
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, note
 from replog.errors import ConfigError
+from shop_sm.answers import CustomerAnswer, LoginAnswer, NotFound
+from shop_sm.client import ShopClient
+from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
+from shop_sm.queries import LoginQuery
+from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
+from shop_sm.spelling import one_name, one_spelling
 
-from ..answers import CustomerAnswer, LoginAnswer, NotFound
-from ..client import ShopClient
-from ..commands import ChangeLogin, RegisterCustomer, SignUp
-from ..queries import LoginQuery
-from ..results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
-from ..spelling import one_name, one_spelling
 from .connecting import with_shop
 from .presenting import present, time_text
 

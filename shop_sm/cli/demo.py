@@ -30,11 +30,11 @@ from replog.cli_kit import (
     stderr_console,
 )
 from replog.errors import ConfigError, Unavailable
+from shop_sm.cdnow import Import, KnownTotals, totals_of
+from shop_sm.client import Consistency, LogClient, Reply, ShopClient
+from shop_sm.loading import OUTSTANDING, Loader, Progress
+from shop_sm.money import format_money
 
-from ..cdnow import Import, KnownTotals, totals_of
-from ..client import Consistency, LogClient, Reply, ShopClient
-from ..loading import OUTSTANDING, Loader, Progress
-from ..money import format_money
 from .load import read_import
 
 if TYPE_CHECKING:

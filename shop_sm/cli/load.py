@@ -22,11 +22,11 @@ from replog.cli_kit import (
     stderr_console,
 )
 from replog.errors import ConfigError
+from shop_sm.cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
+from shop_sm.loading import OUTSTANDING, WINDOW, Loader, Progress
+from shop_sm.money import format_money
+from shop_sm.rules import IDENTIFIER_WORDS, is_identifier
 
-from ..cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
-from ..loading import OUTSTANDING, WINDOW, Loader, Progress
-from ..money import format_money
-from ..rules import IDENTIFIER_WORDS, is_identifier
 from .connecting import open_shop
 
 NAME_CHARS_MAX = 40

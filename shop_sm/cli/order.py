@@ -10,13 +10,13 @@ from cyclopts import Parameter
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, Timeout, WholeNumber, parse_whole
 from replog.errors import ConfigError
+from shop_sm.answers import NotFound, OrderAnswer
+from shop_sm.client import ShopClient
+from shop_sm.life_cycle import Action, Status
+from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
+from shop_sm.money import format_money
+from shop_sm.results import LinesRefunded, OrderAdvanced, RefundOwed, Refusal, TransitionRefused
 
-from ..answers import NotFound, OrderAnswer
-from ..client import ShopClient
-from ..life_cycle import Action, Status
-from ..limits import PAY_WITHIN_MS_DEFAULT
-from ..money import format_money
-from ..results import LinesRefunded, OrderAdvanced, RefundOwed, Refusal, TransitionRefused
 from .connecting import collect, with_shop
 from .presenting import (
     day_text,

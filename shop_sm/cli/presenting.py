@@ -14,11 +14,10 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from replog.cli_kit import ExitCode, done, new_table, note, print_json, print_table, print_text
-
-from ..answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
-from ..life_cycle import Status
-from ..money import format_money, format_percent
-from ..results import SingleResult
+from shop_sm.answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
+from shop_sm.life_cycle import Status
+from shop_sm.money import format_money, format_percent
+from shop_sm.results import SingleResult
 
 if TYPE_CHECKING:
     from rich.table import Table

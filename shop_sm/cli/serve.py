@@ -44,9 +44,9 @@ def serve(
         People reach the shop over HTTPS, through a proxy in front of this process.
     """
     try:
-        from ..web.app import WebOptions
-        from ..web.paying import TestProvider
-        from ..web.serving import listening, serve_forever
+        from shop_sm.web.app import WebOptions
+        from shop_sm.web.paying import TestProvider
+        from shop_sm.web.serving import listening, serve_forever
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"{error.name} is not installed; pip install 'replog[web]' brings what the web needs"

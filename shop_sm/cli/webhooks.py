@@ -37,9 +37,9 @@ def webhooks(
     tries
         How often an event is sent before it is left behind.
     """
-    from ..replicas import wait_for_replicas
-    from ..web.patience import PatientShop
-    from ..web.webhooks import Courier, signing_key
+    from shop_sm.replicas import wait_for_replicas
+    from shop_sm.web.patience import PatientShop
+    from shop_sm.web.webhooks import Courier, signing_key
 
     if not re.match("https?://[^/]", url):
         raise ConfigError(f"{url!r} is no URL to send to; write it like https://example.com/events")

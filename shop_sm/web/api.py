@@ -8,10 +8,9 @@ import time
 from typing import TypeVar
 
 from replog.errors import ReplogError
-
-from .. import answers, queries
-from ..answers import InvalidQuery, NotFound
-from ..commands import (
+from shop_sm import answers, queries
+from shop_sm.answers import InvalidQuery, NotFound
+from shop_sm.commands import (
     AdjustStock,
     CancelLines,
     CancelOrder,
@@ -25,8 +24,9 @@ from ..commands import (
     Wanted,
     WithdrawProduct,
 )
-from ..life_cycle import Status
-from ..results import LinesCancelled, OrderPlaced, ProductChanged, RefundOwed, Refusal, StockAdjusted
+from shop_sm.life_cycle import Status
+from shop_sm.results import LinesCancelled, OrderPlaced, ProductChanged, RefundOwed, Refusal, StockAdjusted
+
 from . import views
 from .forms import parse_product_name
 from .operations import Call, Operation, Reply, Who

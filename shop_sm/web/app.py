@@ -22,8 +22,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from replog import Client, __version__, connect
+from shop_sm.replicas import wait_for_replicas
 
-from ..replicas import wait_for_replicas
 from . import desk, pages
 from .api import OPERATIONS
 from .following import Feed, expire_forever

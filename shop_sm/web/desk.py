@@ -11,8 +11,8 @@ from urllib.parse import quote
 import anyio
 from starlette.responses import Response
 
-from .. import answers, queries
-from ..commands import (
+from shop_sm import answers, queries
+from shop_sm.commands import (
     AdjustStock,
     ChangeProduct,
     DeliverOrder,
@@ -23,11 +23,12 @@ from ..commands import (
     Wanted,
     WithdrawProduct,
 )
-from ..currencies import DECIMALS
-from ..debts import find_debts
-from ..life_cycle import Status
-from ..limits import PAGE_MAX
-from ..results import InvalidField, Refusal, TermsDiffer, TransitionRefused
+from shop_sm.currencies import DECIMALS
+from shop_sm.debts import find_debts
+from shop_sm.life_cycle import Status
+from shop_sm.limits import PAGE_MAX
+from shop_sm.results import InvalidField, Refusal, TermsDiffer, TransitionRefused
+
 from .forms import (
     parse_hidden,
     parse_percent,

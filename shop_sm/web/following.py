@@ -15,13 +15,13 @@ from contextlib import suppress
 import anyio
 
 from replog.errors import ReplogError
+from shop_sm.answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
+from shop_sm.commands import ExpireOrders, MarkRead, OpenFeed, RefundLines, RefundOrder
+from shop_sm.debts import MAY_OWE
+from shop_sm.life_cycle import Status
+from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
+from shop_sm.results import OrdersExpired
 
-from ..answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
-from ..commands import ExpireOrders, MarkRead, OpenFeed, RefundLines, RefundOrder
-from ..debts import MAY_OWE
-from ..life_cycle import Status
-from ..queries import EventsQuery, OrderQuery, StatusOrdersQuery
-from ..results import OrdersExpired
 from .patience import WITHIN_S, PatientShop
 from .paying import PaymentProvider, is_of_provider, unused_references
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ..limits import QUANTITY_MAX
-from ..money import parse_money
-from ..spelling import one_name
+from shop_sm.limits import QUANTITY_MAX
+from shop_sm.money import parse_money
+from shop_sm.spelling import one_name
+
 from .problems import Problem
 
 WHOLE = re.compile(r"[0-9]{1,16}")

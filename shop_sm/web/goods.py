@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from ..answers import NotFound, Totals
-from ..commands import AdjustStock, PutProduct, SetTerms
-from ..queries import ProductQuery, TotalsQuery
+from shop_sm.answers import NotFound, Totals
+from shop_sm.commands import AdjustStock, PutProduct, SetTerms
+from shop_sm.queries import ProductQuery, TotalsQuery
+
 from .patience import PatientShop
 
 SOLD_IN = "EUR"

@@ -16,9 +16,9 @@ import msgspec
 from starlette.types import Receive, Scope, Send
 
 from replog.errors import OutcomeUnknown, ReplogError
+from shop_sm.commands import Once, SingleCommand
+from shop_sm.results import Refusal, SingleResult
 
-from ..commands import Once, SingleCommand
-from ..results import Refusal, SingleResult
 from .patience import WITHIN_S, PatientShop
 from .paying import PaymentProvider
 from .problems import Problem, failed, refused

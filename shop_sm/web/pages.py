@@ -13,12 +13,11 @@ import msgspec
 from starlette.responses import Response
 
 from replog.errors import ReplogError
-
-from .. import answers, queries
-from ..commands import CancelOrder, CheckOut, FillCart, SetCart, Wanted
-from ..life_cycle import Status
-from ..limits import PAGE_MAX, SHIP_TO_BYTES_MAX
-from ..results import (
+from shop_sm import answers, queries
+from shop_sm.commands import CancelOrder, CheckOut, FillCart, SetCart, Wanted
+from shop_sm.life_cycle import Status
+from shop_sm.limits import PAGE_MAX, SHIP_TO_BYTES_MAX
+from shop_sm.results import (
     CartDiffers,
     InvalidField,
     MixedCurrencies,
@@ -29,6 +28,7 @@ from ..results import (
     ProductWithdrawn,
     Refusal,
 )
+
 from .api import order_id
 from .forms import parse_hidden, parse_quantity, parse_seen
 from .patience import WITHIN_S

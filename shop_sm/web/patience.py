@@ -11,11 +11,10 @@ from collections.abc import Sequence
 import anyio
 
 from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, Unavailable
-
-from .. import commands, queries
-from ..answers import Answer, decode_answer
-from ..client import Consistency, LogClient, decoded
-from ..results import BatchDone, Result, SingleResult, decode_result
+from shop_sm import commands, queries
+from shop_sm.answers import Answer, decode_answer
+from shop_sm.client import Consistency, LogClient, decoded
+from shop_sm.results import BatchDone, Result, SingleResult, decode_result
 
 PAUSE_S = 0.05
 WITHIN_S = 10.0

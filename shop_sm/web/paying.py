@@ -22,12 +22,13 @@ from typing import ClassVar, Protocol
 
 import anyio
 
-from ..answers import OrderAnswer
-from ..commands import PayOrder, RefundOrder, TryPayment
-from ..life_cycle import Action, Status
-from ..limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX, PAYMENTS_TRIED_MAX
-from ..results import OrderAdvanced, RefundOwed, Refusal, SingleResult, TransitionRefused
-from ..rules import is_identifier
+from shop_sm.answers import OrderAnswer
+from shop_sm.commands import PayOrder, RefundOrder, TryPayment
+from shop_sm.life_cycle import Action, Status
+from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX, PAYMENTS_TRIED_MAX
+from shop_sm.results import OrderAdvanced, RefundOwed, Refusal, SingleResult, TransitionRefused
+from shop_sm.rules import is_identifier
+
 from .json_lines import append_line, open_lines
 from .patience import PatientShop
 from .problems import Problem

@@ -5,10 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from replog.errors import OutcomeUnknown, Overloaded, ReplogError, SessionExpired, Unavailable
-
-from .. import results
-from ..answers import NotFound
-from ..results import Refusal
+from shop_sm import results
+from shop_sm.answers import NotFound
+from shop_sm.results import Refusal
 
 RETRY_AFTER_S = 1
 

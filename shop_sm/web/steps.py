@@ -5,9 +5,9 @@ An answer that was lost is asked for again, here or by whoever clicked, and then
 
 from __future__ import annotations
 
-from ..commands import CancelOrder, DeliverOrder, ShipOrder
-from ..life_cycle import Status
-from ..results import Refusal, SingleResult, TransitionRefused
+from shop_sm.commands import CancelOrder, DeliverOrder, ShipOrder
+from shop_sm.life_cycle import Status
+from shop_sm.results import Refusal, SingleResult, TransitionRefused
 
 Step = ShipOrder | DeliverOrder | CancelOrder
 

@@ -10,10 +10,10 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from .. import answers
-from ..currencies import DECIMALS
-from ..life_cycle import Status
-from ..limits import (
+from shop_sm import answers
+from shop_sm.currencies import DECIMALS
+from shop_sm.life_cycle import Status
+from shop_sm.limits import (
     ADJUSTMENT_MAX,
     DAY_MINOR_MAX,
     LINES_MAX,
@@ -25,7 +25,7 @@ from ..limits import (
     REASON_BYTES_MAX,
     SHIP_TO_BYTES_MAX,
 )
-from ..rules import IDENTIFIER
+from shop_sm.rules import IDENTIFIER
 
 Identifier = Annotated[str, msgspec.Meta(pattern=f"^{IDENTIFIER.pattern}$", min_length=1, max_length=64)]
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES_MAX)]

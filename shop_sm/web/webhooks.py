@@ -25,10 +25,10 @@ import anyio.to_thread
 import attrs
 
 from replog.errors import ClusterReplaced, ConfigError, ReplogError
+from shop_sm.answers import EventAnswer, EventsPage
+from shop_sm.commands import OpenFeed
+from shop_sm.queries import EventsQuery
 
-from ..answers import EventAnswer, EventsPage
-from ..commands import OpenFeed
-from ..queries import EventsQuery
 from .json_lines import append_line, open_lines
 from .patience import WITHIN_S, PatientShop
 

@@ -15,8 +15,7 @@ import trio
 
 from replog.node.server import Node
 from replog.node.shown import metrics, told
-
-from ..node.stage import stage
+from tests.node.stage import stage
 
 KEYS = 100_000
 SESSIONS = 300

@@ -19,8 +19,8 @@ from replog.node.queries import answer_query
 from replog.paxos.ballot import Slot
 from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State
+from tests.node.test_queries import Careless
 
-from ..node.test_queries import Careless
 from .running import Apply, Machine, Run
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from replog.wire.tls import Credentials, TlsOptions
+from tests.certificates import DAY, forge
 
-from ..certificates import DAY, forge
 from .conftest import Replog
 
 

@@ -19,8 +19,7 @@ from replog.directory.formatting import cluster_bytes
 from replog.errors import ConfigError
 from shop_sm.cli.app import GROUPS as SHOP_GROUPS
 from shop_sm.cli.app import WORDS as SHOP_WORDS
-
-from ..imports import files
+from tests.imports import files
 
 
 def test_endpoints_are_split_stripped_and_not_repeated() -> None:

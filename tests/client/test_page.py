@@ -25,8 +25,7 @@ from replog.errors import (
     StorageFull,
     Unavailable,
 )
-
-from ..cli.test_operating_page import shown
+from tests.cli.test_operating_page import shown
 
 PAGE = (Path(__file__).parent.parent.parent / "docs" / "OPERATING.md").read_text()
 

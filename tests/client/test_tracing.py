@@ -16,8 +16,7 @@ from replog.client import ClientOptions, connect, tracing
 from replog.client.call import Timing
 from replog.client.tracing import PARTS, parts
 from replog.errors import CommandFailed
-
-from ..node.stage import stage
+from tests.node.stage import stage
 
 TRACING = ClientOptions(tracing=True)
 

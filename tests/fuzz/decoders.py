@@ -33,9 +33,8 @@ from replog.wire.addresses import split_address
 from replog.wire.certificate import read_certificate
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload
 from replog.wire.status import NodeStatus, decode_status, encode_status
-
-from ..certificates import cluster_certificates
-from ..codec.samples import MEMBERSHIPS, SUBMISSIONS, frames
+from tests.certificates import cluster_certificates
+from tests.codec.samples import MEMBERSHIPS, SUBMISSIONS, frames
 
 INPUTS = 10_000_000
 _FROM_ONE_SAMPLE = 16

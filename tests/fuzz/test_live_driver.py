@@ -20,8 +20,8 @@ from replog.node.message_checks import check_client_messages, check_peer_message
 from replog.paxos.messages import Message
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import HEADER_BYTES, FrameError, Hello, Kind, decode_payload, encode_frame
+from tests.node.drivers import SECRET, DrivenNode, Drivers
 
-from ..node.drivers import SECRET, DrivenNode, Drivers
 from .wire_values import BYTES, kinds_of, message_values
 
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "150"))

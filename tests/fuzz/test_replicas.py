@@ -19,8 +19,7 @@ from replog.paxos.messages import AcceptedSlot, Message, Outbound
 from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered import Recovered
 from replog.paxos.replica import Replica
-
-from ..paxos.build import checksum
+from tests.paxos.build import checksum
 
 LIVES = int(os.environ.get("FUZZ_EXAMPLES", "20"))
 STEPS = 2000

@@ -12,7 +12,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from ..imports import ROOT
+from tests.imports import ROOT
+
 from .requirements import ALL_EXTRAS, CORE, EXTRAS, lowest_pin
 
 

@@ -6,7 +6,7 @@ import tomllib
 
 from packaging.requirements import Requirement
 
-from ..imports import ROOT
+from tests.imports import ROOT
 
 _PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 CORE: list[str] = _PYPROJECT["project"]["dependencies"]

@@ -19,10 +19,9 @@ import trio
 
 from replog import ask_status, local_cluster
 from replog.node.metrics import METRICS
-
-from ..processes.conftest import network
-from ..processes.load import MACHINE
-from ..processes.namespaces import Network, address, namespace_cluster, run_inside
+from tests.processes.conftest import network
+from tests.processes.load import MACHINE
+from tests.processes.namespaces import Network, address, namespace_cluster, run_inside
 
 __all__ = ["network"]
 

@@ -41,8 +41,8 @@ from replog.wire.client_messages import (
 from replog.wire.codec import Hello
 from replog.wire.link import Link
 from replog.wire.principal import ANONYMOUS, Principal
+from tests.codec.samples import CLIENT_MESSAGES
 
-from ..codec.samples import CLIENT_MESSAGES
 from .drivers import SECRET, DrivenNode, Drivers, NearLink
 from .stage import Member, stage
 from .test_links import say_hello

@@ -11,8 +11,7 @@ import trio.testing
 from replog.node.long_frames import rest_of_frame
 from replog.wire.codec import Kind, encode_frame
 from replog.wire.link import Link
-
-from ..paxos.build import accept, ballot
+from tests.paxos.build import accept, ballot
 
 FRAME = encode_frame(Kind.PEER, [accept(1, ballot(1), bytes(4000))])
 PATIENCE_S = 10.0

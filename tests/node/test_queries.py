@@ -11,8 +11,7 @@ from replog.apply.applier import Applier
 from replog.node.queries import answer_query
 from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateView
-
-from ..apply.running import Machine
+from tests.apply.running import Machine
 
 
 class Careless(Machine):

@@ -24,8 +24,8 @@ from replog.paxos.memory import NO_MEMORY, Memory
 from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
+from tests.certificates import cluster_certificates
 
-from ..certificates import cluster_certificates
 from .drivers import DrivenNode, Drivers
 from .stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, stage
 

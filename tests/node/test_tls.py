@@ -33,8 +33,8 @@ from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.dialing import connected_socket, dial, greet
 from replog.wire.link import Link, LinkClosed, Untrusted
 from replog.wire.tls import Credentials, TlsOptions
+from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
 
-from ..certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
 from .machines import Ledger
 from .stage import CLUSTER, DEADLINE_S, Member, eventually, stage
 

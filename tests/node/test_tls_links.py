@@ -29,8 +29,8 @@ from replog.wire.link import Link, LinkClosed, Untrusted
 from replog.wire.tls import Credentials, TlsOptions
 from replog.wire.tls_channel import TlsError, TlsSocket
 from replog.wire.tls_records import RECORDS_AT_ONCE_MAX, Records
+from tests.certificates import cluster_certificates
 
-from ..certificates import cluster_certificates
 from .stage import DEADLINE_S
 
 ANYTHING = frozenset(Kind)

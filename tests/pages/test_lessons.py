@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ..imports import ROOT
+from tests.imports import ROOT
+
 from .lesson import Block, blocks, commands, is_as_told, missing_packages
 
 LESSONS = ("docs/TUTORIAL.md", "docs/COOKBOOK.md")

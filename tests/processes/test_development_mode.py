@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ..imports import ROOT
+from tests.imports import ROOT
 
 pytestmark = pytest.mark.processes
 

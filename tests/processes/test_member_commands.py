@@ -18,10 +18,10 @@ from replog.errors import ChangeRefused
 from replog.joining.plans import adding, carry_out, removing
 from replog.log.records import PROMISE_KEY
 from replog.ports import free_ports
+from tests.cli.conftest import Done, Replog
+from tests.cli.conftest import replog as replog
+from tests.storage.test_log_damage import flip, tamper
 
-from ..cli.conftest import Done, Replog
-from ..cli.conftest import replog as replog
-from ..storage.test_log_damage import flip, tamper
 from .load import DEADLINE_S, MACHINE
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]

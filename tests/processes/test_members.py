@@ -18,8 +18,8 @@ from replog.joining import rejoin_directory
 from replog.log.records import PROMISE_KEY
 from replog.ports import held
 from replog.wire.addresses import split_address
+from tests.storage.test_log_damage import flip, tamper
 
-from ..storage.test_log_damage import flip, tamper
 from .load import DEADLINE_S, MACHINE, Load, check, load
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...interpreter import Build
-from ..machine import one_line
+from bench.interpreter import Build
+from bench.report.machine import one_line
+
 from .style import SYSTEM_TITLES
 
 Result = dict[str, Any]

@@ -10,8 +10,9 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter
 
-from ...load.latencies import Latencies
-from ...replog_system import OURS
+from bench.load.latencies import Latencies
+from bench.replog_system import OURS
+
 from .captions import Result, asked_line, durability_line, machine_line, rounds_line
 from .labels import Label, place_labels
 from .style import SYSTEM_TITLES, Chart, Theme, label_ends, new_figure, plain_log_ticks

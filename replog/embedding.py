@@ -41,7 +41,7 @@ from .node.shown import Shown
 from .node.trust import Trust
 from .node.witnesses import REASON, is_misplaced
 from .paxos.ballot import node_name
-from .process.forking import close_descriptor, own
+from .process.fork import close_descriptor, own
 from .process.logger import Logger
 from .process.resources import lacking, small_limits
 from .state.environment import remove_folder

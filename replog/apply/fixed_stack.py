@@ -35,7 +35,7 @@ from contextvars import Context
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
-from replog.process.forking import end_child
+from replog.process.fork import end_child
 from replog.process.host import is_process_dedicated
 
 FRAMES = 1000

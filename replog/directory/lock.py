@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Refused
-from replog.process.forking import close_descriptor, own
+from replog.process.fork import close_descriptor, own
 
 LOCK_FILE: Final = "lock"
 

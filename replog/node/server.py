@@ -26,7 +26,7 @@ from replog.errors import Unavailable, leaves
 from replog.log.contract import LogStore
 from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
-from replog.process.forking import end_child, own
+from replog.process.fork import end_child, own
 from replog.process.logger import Logger
 from replog.state.contract import StateStore
 from replog.state_machine import StateMachine

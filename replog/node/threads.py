@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from replog.process.forking import own
+from replog.process.fork import own
 from replog.process.resources import lack_of
 
 _T = TypeVar("_T")

@@ -29,7 +29,7 @@ import sniffio
 import trio
 
 from replog.paxos.lineage import UNKNOWN
-from replog.process.forking import close_descriptor, own
+from replog.process.fork import close_descriptor, own
 
 from .budget import Budget
 from .codec import FRAME_BYTES_MAX, FrameSplitter, Kind

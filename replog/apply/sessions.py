@@ -22,7 +22,7 @@ import msgspec
 from attrs.validators import ge
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.paxos.option_kinds import kinds_checked
+from replog.paxos.option_validation import kinds_checked
 
 from .limits import ALL_REPLIES_KEPT_BYTES_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
 from .outcomes import Replies

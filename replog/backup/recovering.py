@@ -32,8 +32,8 @@ from replog.errors import ConfigError, Damaged, Refused
 from replog.log.report import open_pinned_log
 from replog.log.segments import chains, digests_of
 from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.disaster_recovery import stranded
 from replog.paxos.membership import Membership
-from replog.paxos.remains import stranded
 from replog.paxos.values import NO_OP, stamp_of
 from replog.state.backup_file import BackupFile
 from replog.state.store import LmdbStateStore

@@ -12,7 +12,7 @@ from typing import Literal
 
 import attrs
 
-from replog.paxos.log_time import SLEW
+from replog.paxos.replication.log_time import SLEW
 from replog.wire.link import HANGS
 from replog.wire.status import RestoredFrom, format_span
 

@@ -16,7 +16,7 @@ import anyio
 import attrs
 
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name, parse_node
-from replog.paxos.lineage import UNKNOWN, Lineage
+from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError

@@ -1,7 +1,7 @@
 """With which batch the cluster began whose a directory is, for a node whose log and state do not say it (yet).
 
 One that joins has neither, and one whose state was removed may have a log that begins later. It would hear a node of
-another cluster with the same name (``paxos.lineage``), and learn that one's log.
+another cluster with the same name (``paxos.cluster_identity``), and learn that one's log.
 
 Never: replace what the state says.
 """

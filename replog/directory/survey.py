@@ -22,9 +22,9 @@ from replog.errors import Damaged, Refused, StorageError
 from replog.log.contract import Identity
 from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
+from replog.paxos.disaster_recovery import Judgement, Remains, has_quorum, judge
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.remains import Judgement, Remains, has_quorum, judge
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
 from replog.state.backup_file import BackupFile
 from replog.state.beside import read_genesis, read_members

@@ -27,8 +27,8 @@ from replog.directory.rejoining import RejoiningDirectory
 from replog.directory.unused import is_unused, unmake
 from replog.errors import ChangeRefused, Refused
 from replog.paxos.ballot import NodeId, node_name, parse_node
+from replog.paxos.cluster_identity import Lineage
 from replog.paxos.effects import NoChangeCode as Code
-from replog.paxos.lineage import Lineage
 from replog.paxos.membership import Member, Membership
 from replog.wire.status import NodeStatus
 

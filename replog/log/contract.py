@@ -16,7 +16,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 
 
 class Identity(msgspec.Struct, frozen=True):

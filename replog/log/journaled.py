@@ -26,7 +26,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 
 from .contract import Identity
 from .journal_contract import JournalFile, LogBehind

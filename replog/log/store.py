@@ -30,7 +30,7 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 
 from .changes import Change, Joined, join_writes
 from .contract import Identity

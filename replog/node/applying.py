@@ -15,8 +15,8 @@ from replog.apply.applier import Applier
 from replog.apply.command_loop import Outcome
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.outbox import Size
 from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
 
 from .clients import Clients
 from .gathering import SHORT_TURN_S, Gathering

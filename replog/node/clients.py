@@ -21,7 +21,7 @@ from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import Submission, first_sequence_of, session_of
 from replog.errors import StorageError, error_text
 from replog.paxos.effects import Refusal
-from replog.paxos.outbox import Size
+from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 

@@ -13,8 +13,8 @@ import msgspec
 
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Member
-from replog.paxos.memory import NO_MEMORY, Memory
 from replog.paxos.messages import AcceptedSlot, Message
+from replog.paxos.watermark import NO_MEMORY, Memory
 from replog.wire.client_messages import ClientMessage
 
 from .access import ALL_ROLES, Role

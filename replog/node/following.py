@@ -12,8 +12,8 @@ from replog.errors import SetBack
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name
 from replog.paxos.effects import NoChange, NoChangeCode
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, INCARNATION_BYTES_MAX, Member
-from replog.paxos.memory import Memory
 from replog.paxos.replica import Replica
+from replog.paxos.watermark import Memory
 from replog.wire.addresses import split_address
 
 from .events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered

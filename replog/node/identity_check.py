@@ -18,8 +18,8 @@ from typing import Final
 import attrs
 
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
-from replog.paxos.peers import GUESTS_MAX
 from replog.paxos.replica import Replica
+from replog.paxos.shared.peers import GUESTS_MAX
 
 from .event_log import EventLog
 from .events import IdentityAnswered, IdentityUnanswered, RefusedByPeer

@@ -13,7 +13,7 @@ import crc32c
 
 from replog.paxos.ballot import NodeId
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 
 from .driver import Driver

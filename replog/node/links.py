@@ -20,10 +20,10 @@ from attrs.validators import ge, gt
 
 from replog.errors import StorageError, error_text
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.memory import Memory
 from replog.paxos.messages import Message
-from replog.paxos.option_kinds import kinds_checked
-from replog.paxos.peers import GUESTS_MAX
+from replog.paxos.option_validation import kinds_checked
+from replog.paxos.shared.peers import GUESTS_MAX
+from replog.paxos.watermark import Memory
 from replog.process.logger import Logger
 from replog.wire.budget import Budget
 from replog.wire.client_messages import ClientMessage

@@ -15,7 +15,7 @@ from replog.log.contract import LogStore
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership, newest
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.paxos.values import STAMPS_SLOTS, decode_membership, stamp_of
 
 

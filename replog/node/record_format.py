@@ -26,7 +26,7 @@ from replog.apply.records import Restored
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 
 from .events import (
     ChangeMembers,

@@ -24,7 +24,7 @@ from replog.apply.command_loop import Outcome
 from replog.disk.durable_files import open_anew, replaceable
 from replog.errors import ConfigError, error_text
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger
 
 from .driver import Driver

@@ -10,8 +10,8 @@ import attrs
 
 from replog.apply.records import Restored
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.proposer import Role
 from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from replog.wire.status import NodeStatus, RestoredFrom, format_span
 

@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import Effects, LogWrite
 from replog.paxos.messages import Message, Outbound
-from replog.paxos.outbox import Size
 from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
 
 from .ports import PeerPort
 from .settings import NodeOptions

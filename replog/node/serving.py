@@ -17,8 +17,8 @@ from replog.apply.records import Safe
 from replog.apply.submissions import CloseSession, Commands, Submission
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import NoHandOver, Refusal
-from replog.paxos.outbox import Size
 from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import (
     NO_STATE,
     NOT_ALLOWED,

@@ -24,9 +24,9 @@ from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import ReceivedChunk, SendChunk
 from replog.paxos.messages import SnapshotChunk
-from replog.paxos.outbox import Size
-from replog.paxos.peers import GUESTS_MAX
 from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
+from replog.paxos.shared.peers import GUESTS_MAX
 from replog.state.contract import StateSnapshot, StateStore
 from replog.wire.client_messages import StatePiece
 

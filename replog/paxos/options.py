@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 from attrs.validators import ge, gt
 
-from .option_kinds import kinds_checked
+from .option_validation import kinds_checked
 
 ACCEPT_AHEAD_MAX: Final = 16_384
 """What peers may report of each other is bounded by far more than that."""

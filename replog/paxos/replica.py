@@ -36,10 +36,10 @@ from .messages import (
     SnapshotChunk,
     TransferLeadership,
 )
-from .peers import Peer
-from .proposer import Role
+from .replication.proposer import Role
 from .roles import ReplicaStatistics as ReplicaStatistics
 from .roles import Roles
+from .shared.peers import Peer
 from .values import decode_membership, stamp_of
 
 _PeerMessage = (

@@ -10,31 +10,31 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
-from .acceptor import Acceptor
 from .ballot import Ballot, NodeId, Slot
-from .catch_up import CatchUp
-from .divergence import Contradiction, Divergence
+from .catch_up.requester import CatchUp
+from .catch_up.responder import Teacher
+from .catch_up.retention import floor_for, spared_through
 from .effects import NoChange, NoHandOver, NoticeKind, Refusal
-from .election import Election
-from .fitness import Fitness
-from .leadership import Leadership
-from .learner import Learner
-from .log_time import LogTime
+from .leader.election import Election
+from .leader.fitness import Fitness
+from .leader.leadership import Leadership
 from .membership import Member, Membership
-from .membership_change import MembershipChange
-from .memory import NO_MEMORY, Memory
 from .messages import AcceptedSlot
 from .options import PaxosOptions
-from .outbox import Outbox, Size
-from .peers import Peers
-from .pending_writes import PendingWrites
-from .proposer import Proposer, Role
-from .reads import Reads
-from .recovered import Recovered
-from .retention import floor_for, spared_through
-from .standing import Standing
-from .teacher import Teacher
-from .waiting_submissions import WaitingSubmissions
+from .reconfiguration.change import MembershipChange
+from .recovered_state import Recovered
+from .replication.acceptor import Acceptor
+from .replication.batcher import WaitingSubmissions
+from .replication.divergence import Contradiction, Divergence
+from .replication.learner import Learner
+from .replication.log_time import LogTime
+from .replication.proposer import Proposer, Role
+from .replication.read_index import Reads
+from .shared.local_state import Standing
+from .shared.outbox import Outbox, Size
+from .shared.peers import Peers
+from .shared.pending_writes import PendingWrites
+from .watermark import NO_MEMORY, Memory
 
 
 class ReplicaStatistics(msgspec.Struct, frozen=True):

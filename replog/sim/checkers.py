@@ -17,7 +17,7 @@ from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot, n
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
-from replog.paxos.outbox import Size
+from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, decode_membership, stamp_of
 
 from .disk import SimLogStore

@@ -27,9 +27,9 @@ from replog.node.identity_requests import RETRY_INTERVAL_S
 from replog.node.message_checks import Horizon
 from replog.node.reach import Way
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.lineage import Lineage
-from replog.paxos.memory import Memory
+from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
+from replog.paxos.watermark import Memory
 
 from .network import ARRIVING_S
 

@@ -11,7 +11,7 @@ from replog.errors import SetBack, StorageError
 from replog.log.journaled import JournaledLogStore
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import node_name
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 
 from .watched import WatchedApplier
 

@@ -16,8 +16,8 @@ from replog.paxos.describe import describe_notice
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Message
-from replog.paxos.outbox import Size
 from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
 
 from .checkers import Violation, ViolationFound
 from .violations import violation

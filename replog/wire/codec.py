@@ -28,9 +28,9 @@ import msgspec
 from msgspec import Meta
 
 from replog.errors import ReplogError
-from replog.paxos.lineage import UNKNOWN, Lineage
-from replog.paxos.memory import NO_MEMORY, Memory
+from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.messages import Message
+from replog.paxos.watermark import NO_MEMORY, Memory
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
 

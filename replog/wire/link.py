@@ -28,7 +28,7 @@ import anyio
 import sniffio
 import trio
 
-from replog.paxos.lineage import UNKNOWN
+from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
 
 from .budget import Budget

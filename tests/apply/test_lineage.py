@@ -11,7 +11,7 @@ from replog.apply.records import META_KEY, Meta, encode_meta
 from replog.apply.restoring import begin_new_life, flush
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.lineage import Lineage
+from replog.paxos.cluster_identity import Lineage
 from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, Batch, encode_value, genesis_of
 from replog.state.contract import BARE_KEY, GENESIS_KEY, StateStore

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from replog.paxos.ballot import NodeId, Slot, node_name
-from replog.paxos.lineage import Lineage
+from replog.paxos.cluster_identity import Lineage
 from replog.paxos.values import NO_OP
 from replog.wire.client_messages import (
     ClientMessage,

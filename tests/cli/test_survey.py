@@ -10,7 +10,7 @@ from replog.cli.cluster_view import membership_line, saved_lines, state_text
 from replog.client.cluster_report import SavedReport
 from replog.client.survey import FORGETFUL, survey
 from replog.paxos.ballot import NodeId
-from replog.paxos.lineage import Lineage
+from replog.paxos.cluster_identity import Lineage
 from replog.wire.status import RestoredFrom
 
 from .fake_nodes import fake_cluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
-from replog.paxos.lineage import Lineage
+from replog.paxos.cluster_identity import Lineage
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import (
     Accept,

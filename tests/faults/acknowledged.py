@@ -16,7 +16,7 @@ from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.state.store import LmdbStateStore
 
 NODE = NodeId(1)

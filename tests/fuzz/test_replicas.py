@@ -17,7 +17,7 @@ from replog.paxos.effects import Effects, NoticeKind, ReadReady
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot, Message, Outbound
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 from tests.paxos.build import checksum
 

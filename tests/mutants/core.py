@@ -8,23 +8,23 @@ from __future__ import annotations
 
 from .planting import Change, Mutant
 
-ACCEPTOR = "paxos/acceptor.py"
-PROPOSER = "paxos/proposer.py"
-LEARNER = "paxos/learner.py"
-ELECTION = "paxos/election.py"
-HEARING = "paxos/hearing.py"
-PEERS = "paxos/peers.py"
-READS = "paxos/reads.py"
+ACCEPTOR = "paxos/replication/acceptor.py"
+PROPOSER = "paxos/replication/proposer.py"
+LEARNER = "paxos/replication/learner.py"
+ELECTION = "paxos/leader/election.py"
+HEARING = "paxos/leader/failure_detector.py"
+PEERS = "paxos/shared/peers.py"
+READS = "paxos/replication/read_index.py"
 REPLICA = "paxos/replica.py"
-LEADERSHIP = "paxos/leadership.py"
-PROMISES = "paxos/promises.py"
-CATCH_UP = "paxos/catch_up.py"
-TEACHER = "paxos/teacher.py"
-STANDING = "paxos/standing.py"
+LEADERSHIP = "paxos/leader/leadership.py"
+PROMISES = "paxos/replication/promises.py"
+CATCH_UP = "paxos/catch_up/requester.py"
+TEACHER = "paxos/catch_up/responder.py"
+STANDING = "paxos/shared/local_state.py"
 ROLES = "paxos/roles.py"
-MEMBERS = "paxos/membership_change.py"
-DIVERGENCE = "paxos/divergence.py"
-LOG_TIME = "paxos/log_time.py"
+MEMBERS = "paxos/reconfiguration/change.py"
+DIVERGENCE = "paxos/replication/divergence.py"
+LOG_TIME = "paxos/replication/log_time.py"
 SESSIONS = "apply/sessions.py"
 DRIVER = "node/driver.py"
 APPLYING = "node/applying.py"
@@ -264,7 +264,7 @@ MUTANTS = (
         6,
         (
             Change(
-                "paxos/proposals.py",
+                "paxos/replication/inflight.py",
                 "self._proposals[slot] = _Proposal(accept, set())",
                 "self._proposals[slot] = _Proposal(accept, {self._node})",
             ),
@@ -467,7 +467,7 @@ MUTANTS = (
         40,
         (
             Change(
-                "paxos/proposer.py",
+                "paxos/replication/proposer.py",
                 "                peer.voted_through = message.last_slot\n",
                 "                peer.voted_through = Slot(self._next_slot)\n",
             ),
@@ -606,7 +606,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/leadership.py",
+                "paxos/leader/leadership.py",
                 "        if proposer.is_following:\n            return self._election.leader\n",
                 "        if not proposer.is_leading:\n            return self._election.leader\n",
             ),
@@ -747,7 +747,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/fitness.py",
+                "paxos/leader/fitness.py",
                 "return self._rounds_without_progress >= self._options.apply_stall_rounds",
                 "return False",
             ),
@@ -824,7 +824,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/waiting_submissions.py",
+                "paxos/replication/batcher.py",
                 "        if self.is_full and not frees_room:\n            return Refusal.STORAGE_FULL\n",
                 "        if self.is_full and not frees_room:\n"
                 "            self.queue.append(submission)\n"
@@ -849,7 +849,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/outbox.py",
+                "paxos/shared/outbox.py",
                 "        self.sends: list[Outbound] = []\n",
                 "        self.chosen_through = None\n        self.sends: list[Outbound] = []\n",
             ),
@@ -888,7 +888,7 @@ MUTANTS = (
     Mutant(
         "a link that was closed once stays so",
         0,
-        (Change("paxos/peers.py", "        self.is_link_closed = False\n", ""),),
+        (Change("paxos/shared/peers.py", "        self.is_link_closed = False\n", ""),),
     ),
     Mutant(
         "a node that abstains votes",
@@ -1311,7 +1311,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/waiting_submissions.py",
+                "paxos/replication/batcher.py",
                 "        if now_s < self.held_until_s:\n            return False\n",
                 "        if now_s >= 0:\n            return False\n",
             ),
@@ -1475,7 +1475,7 @@ MUTANTS = (
     Mutant(
         "a state that does not come is waited for though a log has what is missing",
         0,
-        (Change("paxos/catch_up.py", "if heard or transfer.failures", "if transfer.failures"),),
+        (Change("paxos/catch_up/requester.py", "if heard or transfer.failures", "if transfer.failures"),),
     ),
     Mutant(
         "the error of a query is told as its answer",

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from .planting import Change, Mutant
 
-ACCEPTOR = "paxos/acceptor.py"
-PROPOSER = "paxos/proposer.py"
-ELECTION = "paxos/election.py"
+ACCEPTOR = "paxos/replication/acceptor.py"
+PROPOSER = "paxos/replication/proposer.py"
+ELECTION = "paxos/leader/election.py"
 REPLICA = "paxos/replica.py"
-LEADERSHIP = "paxos/leadership.py"
-PROMISES = "paxos/promises.py"
-STANDING = "paxos/standing.py"
+LEADERSHIP = "paxos/leader/leadership.py"
+PROMISES = "paxos/replication/promises.py"
+STANDING = "paxos/shared/local_state.py"
 ROLES = "paxos/roles.py"
-MEMBERS = "paxos/membership_change.py"
+MEMBERS = "paxos/reconfiguration/change.py"
 DRIVER = "node/driver.py"
-RETENTION = "paxos/retention.py"
-PREFLIGHT = "paxos/preflight.py"
+RETENTION = "paxos/catch_up/retention.py"
+PREFLIGHT = "paxos/reconfiguration/preflight.py"
 
 MUTANTS = (
     Mutant(
@@ -238,7 +238,7 @@ MUTANTS = (
     Mutant(
         "who has no vote listens without end while its disk is slow",
         0,
-        (Change("paxos/catch_up.py", " or not self._has_room:", ":"),),
+        (Change("paxos/catch_up/requester.py", " or not self._has_room:", ":"),),
     ),
     Mutant(
         "who was cut off refuses all that came since",
@@ -343,6 +343,6 @@ MUTANTS = (
     Mutant(
         "a change may name another directory for a voter",
         0,
-        (Change("paxos/preflight.py", "if member.incarnation != known and (", "if False and ("),),
+        (Change("paxos/reconfiguration/preflight.py", "if member.incarnation != known and (", "if False and ("),),
     ),
 )

@@ -6,7 +6,7 @@ import pytest
 
 from replog.node.catching_up import STEP_IDLES_MAX, CatchingUp
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.peers import Peer
+from replog.paxos.shared.peers import Peer
 
 from .drivers import Drivers
 

@@ -18,7 +18,7 @@ from replog.directory.layout import REJOIN_FILE, format_directory, open_director
 from replog.errors import Refused
 from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.lineage import UNKNOWN, Lineage
+from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.membership import Membership
 from replog.state.contract import GENESIS_KEY
 from replog.state.memory import MemoryStateStore

@@ -19,8 +19,8 @@ from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key
 from replog.paxos.ballot import Ballot, NodeId, Slot
-from replog.paxos.lineage import Lineage
-from replog.paxos.memory import Memory
+from replog.paxos.cluster_identity import Lineage
+from replog.paxos.watermark import Memory
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.dialing import connected_socket

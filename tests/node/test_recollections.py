@@ -20,7 +20,7 @@ from replog.node.reach import Way
 from replog.node.recollections import ASKED_EACH_S, TOLD_EACH_S, Recollections
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.memory import NO_MEMORY, Memory
+from replog.paxos.watermark import NO_MEMORY, Memory
 from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import zlib
 
-from replog.paxos.acceptor import Acceptor
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, AcceptedSlot, Message
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.peers import Peers
-from replog.paxos.recovered import Recovered
-from replog.paxos.standing import Standing
+from replog.paxos.recovered_state import Recovered
+from replog.paxos.replication.acceptor import Acceptor
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peers
 
 N1, N2, N3, N4, N5 = (NodeId(n) for n in range(1, 6))
 THREE = Membership(1, (N1, N2, N3))

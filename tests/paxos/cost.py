@@ -18,7 +18,7 @@ from replog.paxos.effects import Effects
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Message, TransferLeadership
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 
 BATCH = 256

@@ -7,7 +7,7 @@ import pytest
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import Accepted, Confirm, Confirmed, Nack, Prepare, Promise
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
+from replog.paxos.shared.outbox import Outbox
 
 from .build import N1, N2, N3, accept, acceptor, ballot, record, recovered, sent, sent_after_write, standing
 

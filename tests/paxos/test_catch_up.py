@@ -7,12 +7,12 @@ from itertools import pairwise
 import msgspec
 
 from replog.paxos.ballot import Slot
-from replog.paxos.catch_up import FROM_NOTHING_SLOTS_MAX
+from replog.paxos.catch_up.requester import FROM_NOTHING_SLOTS_MAX
+from replog.paxos.catch_up.responder import Teacher
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.teacher import Teacher
+from replog.paxos.shared.outbox import Outbox
 
 from .build import N1, N2, N3, ballot, checksum, members, record, recovered, sent
 from .test_learner import Learning

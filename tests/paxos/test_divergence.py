@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.divergence import Divergence
 from replog.paxos.effects import Notice, NoticeKind
 from replog.paxos.membership import Membership
-from replog.paxos.outbox import Outbox
+from replog.paxos.replication.divergence import Divergence
+from replog.paxos.shared.outbox import Outbox
 
 from .build import FIVE, N1, N2, N3, N4, N5, THREE, members
 

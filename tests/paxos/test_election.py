@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
-from replog.paxos.election import Election
+from replog.paxos.leader.election import Election
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Heartbeat, HeartbeatReply
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
+from replog.paxos.shared.outbox import Outbox
 
 from .build import FIVE, N1, N2, N3, N4, N5, THREE, ballot, members, sent
 

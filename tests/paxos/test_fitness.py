@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import NoticeKind
-from replog.paxos.fitness import Fitness
+from replog.paxos.leader.fitness import Fitness
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.pending_writes import PendingWrites
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.pending_writes import PendingWrites
 
 from .build import N1, ballot, record, standing
 

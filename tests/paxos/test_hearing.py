@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
-from replog.paxos.election import Election
-from replog.paxos.hearing import QUARTERS, Hearing
+from replog.paxos.leader.election import Election
+from replog.paxos.leader.failure_detector import QUARTERS, Hearing
 from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.peers import Peers
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peers
 
 from .build import FIVE, N1, N2, N3, N4, THREE, ballot, members
 

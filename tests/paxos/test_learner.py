@@ -5,13 +5,13 @@ from __future__ import annotations
 import random
 
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.catch_up import CatchUp
-from replog.paxos.learner import Learner
+from replog.paxos.catch_up.requester import CatchUp
 from replog.paxos.messages import AcceptedSlot, Learn, Message, SnapshotChunk
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.peers import Peers
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
+from replog.paxos.replication.learner import Learner
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peers
 
 from .build import N1, N2, ballot, checksum, record, recovered, sent, standing
 

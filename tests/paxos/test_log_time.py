@@ -8,10 +8,10 @@ import pytest
 
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import NoticeKind
-from replog.paxos.log_time import LogTime
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
+from replog.paxos.replication.log_time import LogTime
+from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import NO_OP, Batch, encode_value, stamp_of
 
 from .build import FIVE, N1, N2, N3, N4, N5, THREE, members

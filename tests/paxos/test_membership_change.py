@@ -23,10 +23,10 @@ from replog.paxos.messages import (
     Removed,
     TransferLeadership,
 )
-from replog.paxos.outbox import Outbox
-from replog.paxos.promises import Promises
-from replog.paxos.proposer import Role
 from replog.paxos.replica import Refusal, Replica
+from replog.paxos.replication.promises import Promises
+from replog.paxos.replication.proposer import Role
+from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import decode_value, encode_value
 
 from .build import N1, N2, N3, N4, N5, THREE, accept, acceptor, ballot, record, recovered, sent

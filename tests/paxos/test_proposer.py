@@ -9,10 +9,10 @@ from replog.paxos.effects import Refusal
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Nack, Prepare, Promise
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.proposer import Proposer, Role
+from replog.paxos.replication.batcher import WaitingSubmissions
+from replog.paxos.replication.proposer import Proposer, Role
+from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import NO_OP, Batch, decode_value, encode_value
-from replog.paxos.waiting_submissions import WaitingSubmissions
 
 from .build import FIVE, N1, N2, N3, N4, THREE, ballot, checksum, members, record, sent, sent_after_write
 

@@ -6,8 +6,8 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirm, Confirmed
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.reads import Reads
+from replog.paxos.replication.read_index import Reads
+from replog.paxos.shared.outbox import Outbox
 
 from .build import N1, N2, N3, N4, ballot, standing
 

@@ -30,10 +30,10 @@ from replog.paxos.messages import (
     TransferLeadership,
 )
 from replog.paxos.options import PaxosOptions
-from replog.paxos.pending_writes import Written
-from replog.paxos.proposer import Role
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
+from replog.paxos.shared.pending_writes import Written
 from replog.paxos.values import Batch, encode_value, stamp_of
 
 from .build import N1, N2, N3, N4, THREE, accept, ballot, checksum, record, recovered

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from replog.paxos.ballot import Slot
+from replog.paxos.catch_up.snapshot_fetch import Transfer
 from replog.paxos.messages import SnapshotChunk
-from replog.paxos.peers import Peer
-from replog.paxos.state_transfer import Transfer
+from replog.paxos.shared.peers import Peer
 
 from .build import N2
 

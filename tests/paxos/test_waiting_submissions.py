@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from replog.paxos.options import PaxosOptions
-from replog.paxos.waiting_submissions import WaitingSubmissions
+from replog.paxos.replication.batcher import WaitingSubmissions
 
 from .test_replica import Trio
 

@@ -6,17 +6,17 @@ import msgspec
 import pytest
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
+from replog.paxos.catch_up.retention import floor_for, spared_through
 from replog.paxos.effects import NoChange, NoChangeCode
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
-from replog.paxos.outbox import Outbox
-from replog.paxos.peers import Peers
-from replog.paxos.preflight import Preflight
-from replog.paxos.proposer import Proposer
-from replog.paxos.retention import floor_for, spared_through
-from replog.paxos.standing import Standing
-from replog.paxos.waiting_submissions import WaitingSubmissions
+from replog.paxos.reconfiguration.preflight import Preflight
+from replog.paxos.replication.batcher import WaitingSubmissions
+from replog.paxos.replication.proposer import Proposer
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peers
 
 from .build import N1, N2, N3, N4, N5, checksum, recovered, standing
 from .test_membership_change import Among, led

@@ -15,8 +15,8 @@ from replog.apply.submissions import Commands, OpenSession
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.messages import Accepted, AcceptedSlot, Nack, Prepare, Promise
-from replog.paxos.outbox import Outbox
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
+from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import decode_value, encode_value
 from shop_sm.commands import PayOrder, PlaceOrder, ShipOrder, Wanted, encode_command

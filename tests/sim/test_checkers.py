@@ -28,7 +28,7 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite, ReadReady
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
-from replog.paxos.outbox import Size
+from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.sim.checkers import MESSAGES_BURST, MESSAGES_PER_S, ProtocolChecker, ViolationFound
 from replog.sim.disk import SimLogStore

@@ -24,10 +24,10 @@ from replog.node.events import ClientMessages, Event, LogFull, PeerMessages
 from replog.node.record_contents import Contents
 from replog.node.record_format import MAGIC, Applied, Beginning, Call, Put, Turn, encode_frame, read_frames
 from replog.node.recording import Recorder
-from replog.paxos.acceptor import Acceptor
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Promise, SnapshotChunk
+from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.values import Batch, encode_value
 from replog.sim.conditions import HostOptions
 from replog.sim.ports import SimLogPort

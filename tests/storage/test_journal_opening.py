@@ -28,7 +28,7 @@ from replog.log.report import open_pinned_log
 from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, ballot_of, record_of
 
 RING_BYTES = 64 * 1024

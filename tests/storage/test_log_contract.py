@@ -23,7 +23,7 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.sim.disk import SimLogStore
 from replog.sim.log_disk import SimDisk
 

@@ -38,7 +38,7 @@ from replog.log.store import LmdbLogStore
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from tests.faults.acknowledged import LIMITS, record_of
 from tests.faults.directories import formatted
 

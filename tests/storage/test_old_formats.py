@@ -23,7 +23,7 @@ from replog.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is
 from replog.log.report import open_pinned_log
 from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, NodeId
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.state.report import look_at_state, verify_state
 from replog.state.store import LmdbStateStore
 from tests.faults.directories import adopt, unpack

@@ -24,7 +24,7 @@ from replog.disk.environment import make_environment
 from replog.disk.page_cache import FOLIO_BYTES_MAX, settle
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId
-from replog.paxos.recovered import Recovered
+from replog.paxos.recovered_state import Recovered
 from replog.state.store import LmdbStateStore
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, Acknowledged, check_log
 from tests.faults.directories import formatted

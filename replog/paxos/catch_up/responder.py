@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .ballot import BEFORE_LOG
-from .effects import ReadSlots
-from .messages import AcceptedSlot, BelowFloor, Learn, LearnRequest
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer
-from .pieces import split_by_size
-from .standing import Standing
+from replog.paxos.ballot import BEFORE_LOG
+from replog.paxos.effects import ReadSlots
+from replog.paxos.messages import AcceptedSlot, BelowFloor, Learn, LearnRequest
+from replog.paxos.options import PaxosOptions
+from replog.paxos.pieces import split_by_size
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer
 
 
 class Teacher:

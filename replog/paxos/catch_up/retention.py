@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from .ballot import BEFORE_LOG, NodeId, Slot
-from .peers import Peers
-from .standing import Standing
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.peers import Peers
 
 
 def _held(standing: Standing, peers: Peers, nodes: Iterable[NodeId]) -> Slot:

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from .ballot import Ballot, NodeId, Slot
-from .effects import (
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import (
     Effects,
     LogWrite,
     Notice,
@@ -22,8 +22,8 @@ from .effects import (
     ReceivedChunk,
     SendChunk,
 )
-from .membership import Membership
-from .messages import AcceptedSlot, Message, Outbound
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot, Message, Outbound
 
 
 class Size(msgspec.Struct, frozen=True, gc=False):

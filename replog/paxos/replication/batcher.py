@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from .effects import Refusal
-from .options import PaxosOptions
-from .outbox import Size
+from replog.paxos.effects import Refusal
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.outbox import Size
 
 _SMALL = 0.7
 """A batch with less than this of what the last ones had is small."""

@@ -21,7 +21,7 @@ import attrs
 from .ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
 from .membership import Membership
 from .messages import AcceptedSlot, Promise
-from .promises import Promises
+from .replication.promises import Promises
 from .values import decode_membership
 
 

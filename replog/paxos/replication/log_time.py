@@ -15,12 +15,12 @@ on a tenth slower until the clock has arrived: what a state machine measures by 
 
 from __future__ import annotations
 
-from .ballot import NodeId
-from .effects import NoticeKind
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer, Peers
-from .standing import Standing
+from replog.paxos.ballot import NodeId
+from replog.paxos.effects import NoticeKind
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
 
 _ROUNDS_REMEMBERED = 2
 """For so many election timeouts what a node said of its clock is gone by."""

@@ -15,14 +15,15 @@ from typing import Final, NamedTuple
 
 from msgspec import structs
 
-from .ballot import BEFORE_LOG, Slot
-from .effects import NoticeKind, ReceivedChunk
-from .messages import BelowFloor, FetchSnapshot, Learn, LearnRequest, SnapshotChunk
-from .options import PaxosOptions
-from .outbox import Outbox, Size
-from .peers import Peer, Peers
-from .standing import Standing
-from .state_transfer import Transfer
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.effects import NoticeKind, ReceivedChunk
+from replog.paxos.messages import BelowFloor, FetchSnapshot, Learn, LearnRequest, SnapshotChunk
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox, Size
+from replog.paxos.shared.peers import Peer, Peers
+
+from .snapshot_fetch import Transfer
 
 FROM_NOTHING_SLOTS_MAX: Final = 256
 """A newcomer that lacks more than this fetches a state, also where the whole log is there still: a million commands are

@@ -8,21 +8,22 @@ proposes no more (P2).
 
 from __future__ import annotations
 
-from .acceptor import Acceptor
-from .ballot import BALLOT_ZERO, Ballot, NodeId, Slot, node_name
-from .divergence import Divergence
-from .effects import NoHandOver, NoticeKind
+from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot, node_name
+from replog.paxos.effects import NoHandOver, NoticeKind
+from replog.paxos.messages import Heartbeat, HeartbeatReply, Nack, TransferLeadership
+from replog.paxos.options import PaxosOptions
+from replog.paxos.replication.acceptor import Acceptor
+from replog.paxos.replication.divergence import Divergence
+from replog.paxos.replication.log_time import LogTime
+from replog.paxos.replication.proposer import Proposer, Role
+from replog.paxos.replication.read_index import Reads
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer
+from replog.paxos.values import stamp_of
+
 from .election import Election
 from .fitness import Fitness
-from .log_time import LogTime
-from .messages import Heartbeat, HeartbeatReply, Nack, TransferLeadership
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer
-from .proposer import Proposer, Role
-from .reads import Reads
-from .standing import Standing
-from .values import stamp_of
 
 _CLOCK_ROUNDS = 600
 """A leader whose clock is astray asks another one to lead at most once in so many rounds."""

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from .ballot import BEFORE_LOG, NodeId, Slot, node_name
-from .effects import NoticeKind
-from .outbox import Outbox
-from .peers import Peer, Peers
-from .standing import Standing
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
+from replog.paxos.effects import NoticeKind
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
 
 _REMEMBERED_MAX = 1024
 

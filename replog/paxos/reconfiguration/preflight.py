@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from .ballot import NodeId, node_name
-from .effects import NoChange
-from .effects import NoChangeCode as Code
-from .election import Election
-from .membership import Member
-from .options import PaxosOptions
-from .peers import Peers
-from .proposer import Proposer
-from .standing import Standing
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import NoChange
+from replog.paxos.effects import NoChangeCode as Code
+from replog.paxos.leader.election import Election
+from replog.paxos.membership import Member
+from replog.paxos.options import PaxosOptions
+from replog.paxos.replication.proposer import Proposer
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.peers import Peers
 
 NODES_AHEAD_MAX: Final = 1000
 """So many names may be left out. All below one that is given are used up, and there must always be a next one."""

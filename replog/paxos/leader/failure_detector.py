@@ -9,13 +9,13 @@ promise for as long as two disks may take.
 
 from __future__ import annotations
 
-from .ballot import BEFORE_LOG, Ballot, NodeId, Slot
-from .effects import NoticeKind
-from .messages import Promise
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer, Peers
-from .standing import Standing
+from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.effects import NoticeKind
+from replog.paxos.messages import Promise
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
 
 QUARTERS = 4
 """So many rounds of a node that is suspicious take as long as one of its ordinary ones."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import attrs
 
-from .ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
-from .messages import Accept
-from .options import PaxosOptions
-from .outbox import Outbox, Size
-from .peers import Peer, Peers
-from .standing import Standing
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
+from replog.paxos.messages import Accept
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox, Size
+from replog.paxos.shared.peers import Peer, Peers
 
 
 @attrs.define(eq=False)

@@ -13,9 +13,9 @@ from typing import Final
 
 import attrs
 
-from .ballot import BEFORE_LOG, Slot
-from .messages import FetchSnapshot, SnapshotChunk
-from .peers import Peer
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.messages import FetchSnapshot, SnapshotChunk
+from replog.paxos.shared.peers import Peer
 
 WAITS_MAX: Final = 32
 """No answer is waited for longer than so many of the shortest waits: a sender lets go of a snapshot that nobody asks

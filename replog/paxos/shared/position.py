@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from .ballot import BEFORE_LOG
+from replog.paxos.ballot import BEFORE_LOG
 
 _set = object.__setattr__
 

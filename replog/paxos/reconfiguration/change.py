@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from .acceptor import Acceptor
-from .ballot import BEFORE_LOG, NodeId, Slot
-from .catch_up import CatchUp
-from .effects import NoChange, NoticeKind
-from .election import Election
-from .leadership import Leadership
-from .membership import Member, Membership, joined
-from .messages import (
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.catch_up.requester import CatchUp
+from replog.paxos.catch_up.retention import held_by_states
+from replog.paxos.effects import NoChange, NoticeKind
+from replog.paxos.leader.election import Election
+from replog.paxos.leader.leadership import Leadership
+from replog.paxos.membership import Member, Membership, joined
+from replog.paxos.messages import (
     Accept,
     BelowFloor,
     Confirm,
@@ -32,13 +32,14 @@ from .messages import (
     Removed,
     SnapshotChunk,
 )
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer, Peers
+from replog.paxos.options import PaxosOptions
+from replog.paxos.replication.acceptor import Acceptor
+from replog.paxos.replication.proposer import Proposer, Role
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
+
 from .preflight import Preflight
-from .proposer import Proposer, Role
-from .retention import held_by_states
-from .standing import Standing
 
 
 class MembershipChange:

@@ -10,11 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .ballot import BEFORE_LOG, ERA_ROUNDS, NodeId, Slot
-from .membership import Membership
-from .messages import AcceptedSlot
+from replog.paxos.ballot import BEFORE_LOG, ERA_ROUNDS, NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered_state import Recovered
+
 from .position import Rising
-from .recovered import Recovered
 
 
 class Standing(Rising):

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
-from .messages import AcceptedSlot, Learn
-from .options import PaxosOptions
-from .outbox import Outbox, Size
-from .recovered import Recovered
-from .standing import Standing
-from .values import decode_membership
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
+from replog.paxos.messages import AcceptedSlot, Learn
+from replog.paxos.options import PaxosOptions
+from replog.paxos.recovered_state import Recovered
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox, Size
+from replog.paxos.values import decode_membership
 
 
 class Learner:

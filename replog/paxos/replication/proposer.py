@@ -14,18 +14,19 @@ import enum
 from collections.abc import Callable
 from typing import Final
 
-from .ballot import BEFORE_LOG, Ballot, NodeId, Slot
-from .effects import NoticeKind
-from .membership import Membership
-from .messages import Accepted, Nack, Prepare, Promise
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer, Peers
+from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.effects import NoticeKind
+from replog.paxos.membership import Membership
+from replog.paxos.messages import Accepted, Nack, Prepare, Promise
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
+from replog.paxos.values import NO_OP, Batch, encode_value
+
+from .batcher import WaitingSubmissions
+from .inflight import Proposals
 from .promises import Promises
-from .proposals import Proposals
-from .standing import Standing
-from .values import NO_OP, Batch, encode_value
-from .waiting_submissions import WaitingSubmissions
 
 
 class Role(enum.Enum):

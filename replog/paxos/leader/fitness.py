@@ -7,11 +7,11 @@ Everything here is a level that is looked at each round, never an event that cou
 
 from __future__ import annotations
 
-from .effects import NoticeKind
-from .options import PaxosOptions
-from .outbox import Outbox
-from .pending_writes import PendingWrites
-from .standing import Standing
+from replog.paxos.effects import NoticeKind
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.pending_writes import PendingWrites
 
 
 class Fitness:

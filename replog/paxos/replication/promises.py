@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import attrs
 
-from .ballot import NodeId, Slot
-from .membership import Membership
-from .messages import AcceptedSlot, Promise
-from .values import decode_membership
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot, Promise
+from replog.paxos.values import decode_membership
 
 
 @attrs.define(eq=False)

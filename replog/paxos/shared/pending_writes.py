@@ -11,9 +11,10 @@ from itertools import pairwise
 
 import msgspec
 
-from .ballot import NodeId
-from .effects import LogWrite
-from .messages import AcceptedSlot, Message, Outbound
+from replog.paxos.ballot import NodeId
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot, Message, Outbound
+
 from .outbox import Outbox
 
 

@@ -23,13 +23,14 @@ from __future__ import annotations
 import random as random_module
 from collections import deque
 
-from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from .hearing import DISKS_PATIENCE_MAX, QUARTERS, Hearing
-from .messages import Heartbeat, HeartbeatReply
-from .options import PaxosOptions
-from .outbox import Outbox
-from .peers import Peer, Peers
-from .standing import Standing
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.messages import Heartbeat, HeartbeatReply
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peer, Peers
+
+from .failure_detector import DISKS_PATIENCE_MAX, QUARTERS, Hearing
 
 
 class Election:

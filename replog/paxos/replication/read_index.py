@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from .effects import ReadReady, Refusal
-from .messages import Confirm, Confirmed
-from .options import PaxosOptions
-from .outbox import Outbox, Size
-from .standing import Standing
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.effects import ReadReady, Refusal
+from replog.paxos.messages import Confirm, Confirmed
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.outbox import Outbox, Size
 
 
 class Reads:

@@ -14,10 +14,10 @@ from typing import Final
 
 import attrs
 
-from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from .membership import Membership
-from .memory import NO_MEMORY, Memory
-from .messages import HeartbeatReply
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.paxos.messages import HeartbeatReply
+from replog.paxos.watermark import NO_MEMORY, Memory
 
 GUESTS_MAX = 16
 """Nodes that are no members and are heard at once; the one that was heard first is forgotten first."""

@@ -1,0 +1,1 @@
+"""Paxos phases 1 and 2: the acceptor, proposer and learner, batching and linearizable reads."""

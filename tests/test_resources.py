@@ -18,9 +18,6 @@ import pytest
 from replog import ReplicaConfig, open_replica
 from replog.directory.known_peers import KnownPeers
 from replog.directory.layout import format_directory, open_directory
-from replog.disk import environment
-from replog.disk.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment
-from replog.disk.failure import Failure
 from replog.errors import AddressSpaceFull, Lacking, ReplogError
 from replog.log.contract import Identity
 from replog.log.environment import create_log
@@ -39,6 +36,9 @@ from replog.process.resources import (
 )
 from replog.state.beside import records_beside
 from replog.state.store import LmdbStateStore
+from replog.storage.files.fail_stop import Failure
+from replog.storage.lmdb import environment
+from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment
 
 from .node.machines import Ledger
 

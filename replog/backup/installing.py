@@ -17,9 +17,6 @@ from pathlib import Path
 
 from replog.directory.genesis import noted_genesis
 from replog.directory.layout import open_directory, read_identity
-from replog.disk.durable_files import sync_folder
-from replog.disk.environment import DATA_FILE, put_in_place
-from replog.disk.space import is_of_no_space
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
@@ -27,6 +24,9 @@ from replog.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.state.beside import read_genesis
 from replog.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_folder
 from replog.state.store import LmdbStateStore
+from replog.storage.files.atomic import sync_folder
+from replog.storage.files.preallocation import is_of_no_space
+from replog.storage.lmdb.environment import DATA_FILE, put_in_place
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:

@@ -27,7 +27,6 @@ from replog.apply.sessions import SessionOptions
 from replog.directory.founding import found_cluster
 from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
 from replog.directory.survey import Survey, Tell, survey, values_left
-from replog.disk.durable_files import replaceable, write_durably
 from replog.errors import ConfigError, Damaged, Refused
 from replog.log.report import open_pinned_log
 from replog.log.segments import chains, digests_of
@@ -37,6 +36,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, stamp_of
 from replog.state.backup_file import BackupFile
 from replog.state.store import LmdbStateStore
+from replog.storage.files.atomic import replaceable, write_durably
 
 from .installing import is_same_log
 from .restoring import load_into

@@ -23,11 +23,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from replog.disk.durable_files import sync_folder
 from replog.errors import Refused
 from replog.log.contract import Identity
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
+from replog.storage.files.atomic import sync_folder
 
 from .layout import (
     FOUNDING_FILE,

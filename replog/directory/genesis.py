@@ -11,10 +11,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from replog.disk.durable_files import write_durably
 from replog.errors import Damaged
 from replog.log.records import seal, unseal
 from replog.state.contract import GENESIS_KEY, StateStore
+from replog.storage.files.atomic import write_durably
 
 GENESIS_FILE: Final = GENESIS_KEY.decode()
 

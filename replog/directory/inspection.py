@@ -15,7 +15,6 @@ from typing import Final
 
 import attrs
 
-from replog.disk.environment import DATA_FILE
 from replog.errors import Damaged, Refused, StorageError
 from replog.log.contract import Identity
 from replog.log.journal_file import JOURNAL_FILE
@@ -28,6 +27,7 @@ from replog.state.beside import read_genesis
 from replog.state.report import StateReport as StateReport
 from replog.state.report import look_at_state, verify_state
 from replog.state.trouble import NOT_FROM_LOG
+from replog.storage.lmdb.environment import DATA_FILE
 
 from .genesis import noted_genesis
 from .layout import (

@@ -14,13 +14,13 @@ from typing import Final
 
 import msgspec
 
-from replog.disk.durable_files import write_durably
-from replog.disk.page_cache import settle
-from replog.disk.space import lacking_room
 from replog.errors import Damaged, Lacking, StorageError
 from replog.log.records import seal, unseal
 from replog.paxos.ballot import NodeId, node_name
 from replog.process.resources import lacking
+from replog.storage.files.atomic import write_durably
+from replog.storage.files.preallocation import lacking_room
+from replog.storage.lmdb.page_cache import settle
 
 from .genesis import note_genesis
 

@@ -33,12 +33,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from replog.disk.durable_files import sync_folder, write_durably
-from replog.disk.environment import DATA_FILE
-from replog.disk.failure import Failure
-from replog.disk.page_cache import settle
-from replog.disk.roots import newest_transaction
-from replog.disk.space import NO_SPACE, lacking_room
 from replog.errors import Damaged, Refused, ReplogError, StorageError, StorageFull
 from replog.log.contract import Identity as Identity
 from replog.log.environment import create_log
@@ -57,6 +51,12 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
 from replog.process.resources import lacking
+from replog.storage.files.atomic import sync_folder, write_durably
+from replog.storage.files.fail_stop import Failure
+from replog.storage.files.preallocation import NO_SPACE, lacking_room
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.meta_pages import newest_transaction
+from replog.storage.lmdb.page_cache import settle
 
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock

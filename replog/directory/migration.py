@@ -21,10 +21,6 @@ import attrs
 import lmdb
 import msgspec
 
-from replog.disk.durable_files import sync_folder, write_durably
-from replog.disk.environment import DATA_FILE
-from replog.disk.page_cache import settle
-from replog.disk.space import DISK_FULL, is_of_no_space
 from replog.errors import Lacking, Refused, StorageError, StorageFull
 from replog.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
 from replog.log.report import open_pinned_log
@@ -34,6 +30,10 @@ from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
 from replog.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
 from replog.state.rows import RECORDS, seal
 from replog.state.store import LmdbStateStore
+from replog.storage.files.atomic import sync_folder, write_durably
+from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_cache import settle
 
 MIGRATED_FILE: Final = "migrated"
 SESSIONS_NOTE: Final = (

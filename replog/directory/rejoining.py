@@ -22,7 +22,6 @@ from typing import Final
 
 import msgspec
 
-from replog.disk.durable_files import sync_folder, write_durably
 from replog.errors import Damaged, Refused, StorageError
 from replog.log.contract import Identity
 from replog.log.environment import create_log
@@ -30,6 +29,7 @@ from replog.log.records import decode_identity, encode_identity, seal, unseal
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.process.resources import lacking
+from replog.storage.files.atomic import sync_folder, write_durably
 
 from .genesis import note_genesis
 from .layout import (

@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from replog.disk.durable_files import write_durably
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import NODE_MAX
+from replog.storage.files.atomic import write_durably
 from replog.wire.certificate import identity_uri
 from replog.wire.tls import FOLDER_FILES, check_key
 

@@ -15,13 +15,13 @@ import attrs
 import lmdb
 import msgspec
 
-from replog.disk.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
-from replog.disk.page_cache import settle
-from replog.disk.pages import Layout, PageReport, check_pages
-from replog.disk.space import lacking_room
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
 from replog.process.resources import lacking
+from replog.storage.files.preallocation import lacking_room
+from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
+from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
 
 from .contract import Identity
 from .records import (

@@ -10,10 +10,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Protocol
 
-from replog.disk.failure import Failure
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.files.fail_stop import Failure
 
 from .contract import DurableLog, Identity
 from .journal_layout import Ring

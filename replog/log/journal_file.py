@@ -15,11 +15,11 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from replog.disk.durable_files import open_anew, sync_folder
-from replog.disk.page_cache import settle
-from replog.disk.space import NO_SPACE, write_zeros
 from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
+from replog.storage.files.atomic import open_anew, sync_folder
+from replog.storage.files.preallocation import NO_SPACE, write_zeros
+from replog.storage.lmdb.page_cache import settle
 
 from . import journal_layout
 from .contract import Identity

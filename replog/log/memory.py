@@ -11,13 +11,13 @@ import math
 
 from crc32c import crc32c
 
-from replog.disk.failure import Failure
 from replog.errors import Damaged
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.files.fail_stop import Failure
 
 from .contract import Identity
 from .records import JournalMark, Position

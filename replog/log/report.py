@@ -16,14 +16,14 @@ from typing import Final
 
 import attrs
 
-from replog.disk.pages import PageReport
-from replog.disk.pinned import PinnedEnvironment, pinned
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import genesis_of
+from replog.storage.lmdb.page_check import PageReport
+from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
 from .contract import Identity
 from .environment import LOG_LAYOUT, NEVER_FRESH

@@ -1,7 +1,7 @@
 """An archive of the log: runs of chosen slots, each in a file that names the one before it.
 
 ```
-file      page (``disk.first_page``), contents: [slot, value] of each slot in msgpack, one after the other, through zlib
+file      page (``storage.files.header``), contents: [slot, value] of each slot in msgpack, one after the other, through zlib
 name      00000000000000000001-00000000000000001234.segment: its first and last slot, so names stand in their order
 chain     ``previous`` is the sha256 of the page of the segment before; a page has the sha256 of its contents
 ```
@@ -28,11 +28,11 @@ from typing import Final
 import attrs
 import msgspec
 
-from replog.disk.durable_files import open_anew, sync_folder, write_at
-from replog.disk.first_page import PAGE_BYTES, encode_page, read_page
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import stamp_of
+from replog.storage.files.atomic import open_anew, sync_folder, write_at
+from replog.storage.files.header import PAGE_BYTES, encode_page, read_page
 
 _ENDING: Final = ".segment"
 _KIND: Final = "segment"

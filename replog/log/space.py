@@ -21,10 +21,10 @@ import attrs
 import lmdb
 from attrs.validators import ge, instance_of, optional
 
-from replog.disk.environment import begin_reading, enlarge_map, is_looked_at, whole_pages
-from replog.disk.space import DISK_FULL, are_blocks_given, take_blocks
 from replog.errors import AddressSpaceFull, StorageError, StorageFull
 from replog.paxos.option_validation import kinds_checked
+from replog.storage.files.preallocation import DISK_FULL, are_blocks_given, take_blocks
+from replog.storage.lmdb.environment import begin_reading, enlarge_map, is_looked_at, whole_pages
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024

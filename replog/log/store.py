@@ -6,7 +6,7 @@ reported as absent, and damage outside what is known chosen makes the node absta
 
 Small records live in the main tree and slots in a named one, so that a transaction touches two leaves and the list of
 free pages. Every transaction writes the position record with its own number: that is how an old tree is told from the
-newest (see ``disk.pages``).
+newest (see ``storage.lmdb.page_check``).
 
 After one failed transaction nothing is written any more: its outcome is unknown, and the kernel has dropped the pages
 it could not write, so a second attempt would succeed and prove nothing.
@@ -23,14 +23,14 @@ from typing import Final
 import lmdb
 import msgspec
 
-from replog.disk.environment import DATA_FILE, begin_reading
-from replog.disk.failure import Failure
 from replog.errors import Damaged
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.files.fail_stop import Failure
+from replog.storage.lmdb.environment import DATA_FILE, begin_reading
 
 from .changes import Change, Joined, join_writes
 from .contract import Identity

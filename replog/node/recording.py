@@ -21,11 +21,11 @@ import attrs
 import msgspec
 
 from replog.apply.command_loop import Outcome
-from replog.disk.durable_files import open_anew, replaceable
 from replog.errors import ConfigError, error_text
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger
+from replog.storage.files.atomic import open_anew, replaceable
 
 from .driver import Driver
 from .event_log import SteadyLog

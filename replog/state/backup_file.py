@@ -1,4 +1,4 @@
-"""A backup: a page that says what it is (``disk.first_page``), and behind it a snapshot of the state (``snapshot``).
+"""A backup: a page that says what it is (``storage.files.header``), and behind it a snapshot of the state (``snapshot``).
 
 The page has the stream's checksum; where that fails, the frames of the stream say where.
 
@@ -17,10 +17,10 @@ from typing import Final
 
 import msgspec
 
-from replog.disk.durable_files import sync_folder, write_at
-from replog.disk.first_page import PAGE_BYTES, beginning_of, encode_page, read_page
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
+from replog.storage.files.atomic import sync_folder, write_at
+from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, read_page
 
 from .contract import StateStore
 from .overlay import Row

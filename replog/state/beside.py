@@ -13,10 +13,10 @@ from typing import Any
 
 import lmdb
 
-from replog.disk.pinned import pinned_records, pinned_rows
 from replog.errors import Damaged, StorageError
 from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership
+from replog.storage.lmdb.read_only import pinned_records, pinned_rows
 
 from .contract import GENESIS_KEY, MEMBERSHIP_KEY
 from .environment import STATE_LAYOUT

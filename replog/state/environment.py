@@ -29,12 +29,18 @@ import lmdb
 import msgspec
 from crc32c import crc32c
 
-from replog.disk.durable_files import sync_folder
-from replog.disk.environment import begin_reading, finish_commit, make_environment, open_environment, put_in_place
-from replog.disk.pages import Layout, check_roots, records_from
-from replog.disk.space import lacking_room
 from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.storage.files.atomic import sync_folder
+from replog.storage.files.preallocation import lacking_room
+from replog.storage.lmdb.environment import (
+    begin_reading,
+    finish_commit,
+    make_environment,
+    open_environment,
+    put_in_place,
+)
+from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .overlay import Row
 from .rows import ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, is_sound

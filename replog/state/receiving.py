@@ -14,12 +14,12 @@ from typing import Final
 import lmdb
 import msgspec
 
-from replog.disk.durable_files import sync_folder
-from replog.disk.environment import DATA_FILE
-from replog.disk.page_cache import settle
-from replog.disk.space import DISK_FULL, is_of_no_space
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.storage.files.atomic import sync_folder
+from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_cache import settle
 
 from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_folder
 from .rows import first_damaged

@@ -9,9 +9,9 @@ from typing import Final
 
 import attrs
 
-from replog.disk.pinned import PinnedEnvironment, pinned
-from replog.disk.roots import UnfinishedCommit
 from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.storage.lmdb.meta_pages import UnfinishedCommit
+from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
 from .contract import BARE_KEY
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position

@@ -5,7 +5,7 @@ replica away from the others. The key is part of the sum (with its length, so th
 the tree: a sound row in the wrong place is no sound row.
 
 The sum is behind the value because that makes checking it cheap: the CRC-32C of bytes that end in their own CRC-32C is
-the same number for all bytes. It says nothing of rows that are missing; the walk over the pages does (``disk.pages``).
+the same number for all bytes. It says nothing of rows that are missing; the walk over the pages does (``storage.lmdb.page_check``).
 """
 
 from __future__ import annotations

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import lmdb
 
-from replog.disk.environment import begin_reading, enlarge_map, is_looked_at
-from replog.disk.space import DISK_FULL, take_blocks
 from replog.errors import AddressSpaceFull, StorageFull
+from replog.storage.files.preallocation import DISK_FULL, take_blocks
+from replog.storage.lmdb.environment import begin_reading, enlarge_map, is_looked_at
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024

@@ -24,14 +24,14 @@ from typing import Final
 
 import lmdb
 
-from replog.disk.durable_files import sync_folder
-from replog.disk.environment import DATA_FILE, put_in_place
-from replog.disk.failure import Failure
-from replog.disk.page_cache import settle
-from replog.disk.space import lacking_room
 from replog.errors import AddressSpaceFull, Damaged, ReplogError, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.process.resources import lacking
+from replog.storage.files.atomic import sync_folder
+from replog.storage.files.fail_stop import Failure
+from replog.storage.files.preallocation import lacking_room
+from replog.storage.lmdb.environment import DATA_FILE, put_in_place
+from replog.storage.lmdb.page_cache import settle
 
 from .changes import write_changes
 from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, remove_folder

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from replog.disk.environment import DATA_FILE
 from replog.errors import Damaged, ReplogError, StorageError
 from replog.process.resources import lacking
+from replog.storage.lmdb.environment import DATA_FILE
 
 from .rows import TREE_NAMES
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from replog.disk.durable_files import write_at
-from replog.disk.first_page import PAGE_BYTES
 from replog.errors import Damaged, Refused
 from replog.state.backup_file import BackupFile, BackupWriter
 from replog.state.store import LmdbStateStore
+from replog.storage.files.atomic import write_at
+from replog.storage.files.header import PAGE_BYTES
 
 from .saved import lived, save
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from replog.disk.first_page import PAGE_BYTES
 from replog.errors import Damaged, Refused
 from replog.log.segments import Segment, SegmentWriter, chain_from, chains, end_of, read_segment, slots_after
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
+from replog.storage.files.header import PAGE_BYTES
 
 CLUSTER_ID = "ab" * 16
 

@@ -11,7 +11,6 @@ import pytest
 from crc32c import crc32c
 
 from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, format_directory, open_directory
-from replog.disk.environment import DATA_FILE
 from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
@@ -19,6 +18,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
 from replog.state.store import LmdbStateStore
+from replog.storage.lmdb.environment import DATA_FILE
 from tests.faults.directories import ROOT, quick_path
 
 from .conftest import Replog

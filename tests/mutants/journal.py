@@ -42,7 +42,11 @@ MUTANTS = (
         "        if writes or found.damage:\n            self.log.commit(writes, mark)  #",
     ),
     _mutant(
-        "the log is not synced", "disk/environment.py", "        sync=True,\n", "        sync=False,\n", POWER_CUTS
+        "the log is not synced",
+        "storage/lmdb/environment.py",
+        "        sync=True,\n",
+        "        sync=False,\n",
+        POWER_CUTS,
     ),
     _mutant(
         "the journal is not synced",

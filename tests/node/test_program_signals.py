@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.disk.failure import Failure
 from replog.errors import StorageError
+from replog.storage.files.fail_stop import Failure
 
 from .stage import DEADLINE_S
 from .test_embedding import formatted

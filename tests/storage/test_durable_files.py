@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from replog.disk.durable_files import write_durably
+from replog.storage.files.atomic import write_durably
 
 
 def test_nobody_reads_a_key_through_a_file_that_was_there_before(tmp_path: Path) -> None:

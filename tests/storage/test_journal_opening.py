@@ -17,7 +17,6 @@ import pytest
 
 import replog.log.journal_file
 from replog.directory.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
-from replog.disk.environment import DATA_FILE
 from replog.errors import Damaged, StorageError
 from replog.log import journal_layout
 from replog.log.journal_file import JOURNAL_FILE, FileOnDisk, Journal
@@ -29,6 +28,7 @@ from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.recovered_state import Recovered
+from replog.storage.lmdb.environment import DATA_FILE
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, ballot_of, record_of
 
 RING_BYTES = 64 * 1024

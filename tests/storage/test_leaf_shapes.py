@@ -10,9 +10,6 @@ import pytest
 from crc32c import crc32c
 
 from replog.directory.layout import LOG_FOLDER
-from replog.disk.environment import DATA_FILE
-from replog.disk.leaf_shapes import NODE_HEADER_BYTES, LeafShapes
-from replog.disk.pages import PageReport, check_pages
 from replog.errors import Damaged
 from replog.log.environment import LOG_LAYOUT
 from replog.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
@@ -20,6 +17,9 @@ from replog.log.store import LmdbLogStore
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.leaf_shapes import NODE_HEADER_BYTES, LeafShapes
+from replog.storage.lmdb.page_check import PageReport, check_pages
 from tests.faults.acknowledged import LIMITS
 from tests.faults.directories import formatted
 

@@ -20,12 +20,12 @@ import attrs
 import lmdb
 import pytest
 
-from replog.disk.environment import DATA_FILE
-from replog.disk.pages import Layout, PageReport, check_pages, check_roots, records_from
-from replog.disk.roots import Read, read_roots
 from replog.errors import Damaged
 from replog.log.environment import LOG_LAYOUT
 from replog.state.environment import STATE_LAYOUT
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.meta_pages import Read, read_roots
+from replog.storage.lmdb.page_check import Layout, PageReport, check_pages, check_roots, records_from
 
 PAGE_BYTES = min(mmap.PAGESIZE, 32_768)
 MAP_BYTES = 2**32

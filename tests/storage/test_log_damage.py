@@ -18,7 +18,6 @@ from crc32c import crc32c
 
 import replog.log.scan
 from replog.directory.layout import LOG_FOLDER, open_directory
-from replog.disk.environment import open_environment
 from replog.errors import Damaged
 from replog.log.journaled import JournaledLogStore
 from replog.log.records import (
@@ -39,6 +38,7 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.lmdb.environment import open_environment
 from tests.faults.acknowledged import LIMITS, record_of
 from tests.faults.directories import formatted
 

@@ -21,10 +21,10 @@ import msgspec
 import pytest
 
 from replog.directory.layout import IDENTITY_FILE, LOCK_FILE, LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
-from replog.disk.environment import DATA_FILE
 from replog.errors import Damaged, Lacking, Refused, ReplogError, StorageError
 from replog.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from replog.paxos.effects import LogWrite
+from replog.storage.lmdb.environment import DATA_FILE
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, ballot_of, record_of
 from tests.faults.directories import ROOT, adopt
 

@@ -24,8 +24,6 @@ from crc32c import crc32c
 from replog.cli_kit.running import next_step
 from replog.directory.founding import found_cluster
 from replog.directory.layout import LOG_FOLDER, format_directory, open_directory
-from replog.disk.environment import DATA_FILE
-from replog.disk.pages import PageReport, check_pages
 from replog.errors import Lacking, Refused, StorageFull
 from replog.log.environment import LOG_LAYOUT
 from replog.log.journaled import JournaledLogStore
@@ -36,6 +34,8 @@ from replog.node.reconcile import reconcile
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_check import PageReport, check_pages
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE
 from tests.faults.directories import ROOT
 
@@ -382,7 +382,7 @@ def test_a_log_without_address_space_goes_on_in_its_free_pages(
     with opened(quick_path / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store:
         run_through(store, 600, retained=600, size=20_000, group=10, drop=16)
         store.compact(Slot(600), slots_max=1_000)
-        monkeypatch.setattr("replog.disk.environment.mmap.mmap", lack)
+        monkeypatch.setattr("replog.storage.lmdb.environment.mmap.mmap", lack)
         for first in range(601, 3_000, 150):
             store.write(
                 [LogWrite(None, tuple(record(slot, 20_000) for slot in range(first, first + 150)), Slot(first))]

@@ -12,10 +12,10 @@ import trio
 
 from replog.backup.recovering import RecoveryPlan, write_plan
 from replog.backup.taking import take_backup
-from replog.disk.durable_files import replaceable
 from replog.errors import Refused
 from replog.node.recording import Recorder
 from replog.paxos.ballot import Slot
+from replog.storage.files.atomic import replaceable
 
 PLAN = RecoveryPlan(
     says=["Nothing is lost."],

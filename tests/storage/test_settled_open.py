@@ -19,13 +19,13 @@ import pytest
 import replog.state.receiving
 from replog.directory.known_peers import KnownPeers
 from replog.directory.layout import STATE_FOLDER, format_directory, open_directory
-from replog.disk.durable_files import sync_folder
-from replog.disk.environment import make_environment
-from replog.disk.page_cache import FOLIO_BYTES_MAX, settle
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import Recovered
 from replog.state.store import LmdbStateStore
+from replog.storage.files.atomic import sync_folder
+from replog.storage.lmdb.environment import make_environment
+from replog.storage.lmdb.page_cache import FOLIO_BYTES_MAX, settle
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, Acknowledged, check_log
 from tests.faults.directories import formatted
 

@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from replog.disk.environment import DATA_FILE
-from replog.disk.pages import check_pages
-from replog.disk.pinned import PinnedEnvironment, pinned
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Slot
 from replog.state.environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from replog.state.report import damaged_rows, verify_state
 from replog.state.store import LmdbStateStore
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_check import check_pages
+from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
 from .state_cases import STEP_BYTES, Contents, contents, flush
 from .test_log_bit_flips import PAGE_BYTES, Flipped, places_in

@@ -16,7 +16,6 @@ import structlog
 
 from replog.apply.applier import Applier
 from replog.config import NodeOptions
-from replog.disk.pinned import pinned
 from replog.errors import Damaged, StorageError
 from replog.node.state_jobs import StateJobs
 from replog.paxos.ballot import NodeId, Slot
@@ -27,6 +26,7 @@ from replog.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.state.report import DAMAGED_ROWS_SHOWN, verify_state
 from replog.state.rows import DATA, RECORDS, is_sound, seal
 from replog.state.store import LmdbStateStore
+from replog.storage.lmdb.read_only import pinned
 
 from .state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.disk.durable_files import sync_folder
 from replog.errors import ReplogError
+from replog.storage.files.atomic import sync_folder
 
 from .power_cut import ROOT, PowerCut
 from .state_writer import Acknowledged, check

@@ -20,11 +20,11 @@ from typing import Any
 
 import pytest
 
-from replog.disk.environment import held_folder, put_in_place
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.state.beside import snapshot_beside
 from replog.state.store import LmdbStateStore
+from replog.storage.lmdb.environment import held_folder, put_in_place
 
 from .state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 from .state_writer import Acknowledged, check

@@ -16,9 +16,9 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
+from replog.storage.files.atomic import sync_folder
 
-from .durable_files import sync_folder
-from .roots import read_roots
+from .meta_pages import read_roots
 
 FOLIO_BYTES_MAX: Final = 8 * 2**20
 """The kernel lets go of whole folios only, and none is larger."""

@@ -26,8 +26,8 @@ from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
 
 from .environment import DATA_FILE, begin_reading, held_folder, open_environment
-from .pages import Layout, PageReport, check_pages, check_roots, records_from
-from .roots import Read, newest_transaction
+from .meta_pages import Read, newest_transaction
+from .page_check import Layout, PageReport, check_pages, check_roots, records_from
 
 _T = TypeVar("_T")
 

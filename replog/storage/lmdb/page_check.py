@@ -6,7 +6,7 @@ it open an older state, which for an acceptor means forgetting a promise. None o
 whoever opens one asks here first.
 
 It knows the file format of LMDB 0.9 (``mdb.c``: ``MDB_page``, ``MDB_node``, 64 bit, little-endian; the root pages are
-``disk.roots``) and, from a ``Layout``, which trees a file of ours has. It never repairs. What is *in* the records is
+``storage.lmdb.meta_pages``) and, from a ``Layout``, which trees a file of ours has. It never repairs. What is *in* the records is
 checked by their own checksums, elsewhere.
 """
 
@@ -24,7 +24,7 @@ import attrs
 from replog.errors import Damaged
 
 from .leaf_shapes import LeafShapes
-from .roots import INTEGER_KEY, PAGE_HEADER, TREE, Read, Root, Tree, UnfinishedCommit, read_roots
+from .meta_pages import INTEGER_KEY, PAGE_HEADER, TREE, Read, Root, Tree, UnfinishedCommit, read_roots
 
 _BRANCH, _LEAF, _OVERFLOW = 0x01, 0x02, 0x04
 _BIG_DATA, _SUB_TREE = 0x01, 0x02

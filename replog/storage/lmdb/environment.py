@@ -22,7 +22,7 @@ import lmdb
 from replog.errors import AddressSpaceFull, Lacking, StorageError
 from replog.process.resources import lack_of, lacking
 
-from .roots import UnfinishedCommit
+from .meta_pages import UnfinishedCommit
 
 _T = TypeVar("_T")
 

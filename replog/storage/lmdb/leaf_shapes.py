@@ -3,7 +3,7 @@
 A *shape* is where a leaf has its records, and what their headers say: how long they and their keys are, and their
 flags. Two leaves of one shape are both laid out right, or neither is; so of the second one only the keys are new.
 
-Never: call a leaf damaged; one that is not known is looked at record by record (``disk.pages``).
+Never: call a leaf damaged; one that is not known is looked at record by record (``storage.lmdb.page_check``).
 """
 
 from __future__ import annotations

@@ -1,0 +1,1 @@
+"""Open LMDB files and check their pages for corruption."""

@@ -19,8 +19,6 @@ from replog import ReplicaConfig, open_replica
 from replog.directory.known_peers import KnownPeers
 from replog.directory.layout import format_directory, open_directory
 from replog.errors import AddressSpaceFull, Lacking, ReplogError
-from replog.log.contract import Identity
-from replog.log.environment import create_log
 from replog.node import report
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
@@ -39,6 +37,8 @@ from replog.state.store import LmdbStateStore
 from replog.storage.files.fail_stop import Failure
 from replog.storage.lmdb import environment
 from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment
+from replog.storage.log.environment import create_log
+from replog.storage.log.interface import Identity
 
 from .node.machines import Ledger
 

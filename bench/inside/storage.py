@@ -23,14 +23,14 @@ from crc32c import crc32c
 
 from bench.load.latencies import Latencies
 from replog.directory.layout import format_directory, open_directory
-from replog.log.journaled import JournaledLogStore
-from replog.log.space import LogLimits
-from replog.log.writer import LogWriter
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.state.store import LmdbStateStore
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.space import LogLimits
+from replog.storage.log.writer import LogWriter
 
 RECORD_BYTES = 200
 BALLOT = Ballot(1, NodeId(1))

@@ -22,15 +22,15 @@ from typing import Final
 import attrs
 import trio
 
+from replog.backup.segment_file import Segment as Segment
+from replog.backup.segment_file import SegmentWriter, end_of, look_at_segment, look_over
+from replog.backup.segment_file import chains as chains
+from replog.backup.segment_file import check_segment as check_segment
 from replog.client import Client, LogEntry, connect
 from replog.client.follow import through_outages
 from replog.client.one_node import ask_cluster, ask_position, note_safe
 from replog.directory.layout import DirectoryLock
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
-from replog.log.segments import Segment as Segment
-from replog.log.segments import SegmentWriter, end_of, look_at_segment, look_over
-from replog.log.segments import chains as chains
-from replog.log.segments import check_segment as check_segment
 from replog.paxos.ballot import Slot
 
 SEGMENT_BYTES: Final = 32 * 2**20

@@ -18,7 +18,6 @@ from pathlib import Path
 from replog.directory.genesis import noted_genesis
 from replog.directory.layout import open_directory, read_identity
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
-from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
 from replog.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.state.beside import read_genesis
@@ -27,6 +26,7 @@ from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import sync_folder
 from replog.storage.files.preallocation import is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE, put_in_place
+from replog.storage.log.read_only import PinnedLog, open_pinned_log
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:

@@ -24,10 +24,10 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Refused
-from replog.log.contract import Identity
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.storage.files.atomic import sync_folder
+from replog.storage.log.interface import Identity
 
 from .layout import (
     FOUNDING_FILE,

@@ -16,10 +16,6 @@ from typing import Final
 import attrs
 
 from replog.errors import Damaged, Refused, StorageError
-from replog.log.contract import Identity
-from replog.log.journal_file import JOURNAL_FILE
-from replog.log.records import Position
-from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.ballot import BEFORE_LOG, Ballot, Slot, node_name
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
@@ -28,6 +24,10 @@ from replog.state.report import StateReport as StateReport
 from replog.state.report import look_at_state, verify_state
 from replog.state.trouble import NOT_FROM_LOG
 from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.log.interface import Identity
+from replog.storage.log.journal.file import JOURNAL_FILE
+from replog.storage.log.read_only import PinnedLog, open_pinned_log
+from replog.storage.log.records import Position
 
 from .genesis import noted_genesis
 from .layout import (

@@ -15,12 +15,12 @@ from typing import Final
 import msgspec
 
 from replog.errors import Damaged, Lacking, StorageError
-from replog.log.records import seal, unseal
 from replog.paxos.ballot import NodeId, node_name
 from replog.process.resources import lacking
 from replog.storage.files.atomic import write_durably
 from replog.storage.files.preallocation import lacking_room
 from replog.storage.lmdb.page_cache import settle
+from replog.storage.log.records import seal, unseal
 
 from .genesis import note_genesis
 

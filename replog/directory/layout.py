@@ -34,19 +34,6 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged, Refused, ReplogError, StorageError, StorageFull
-from replog.log.contract import Identity as Identity
-from replog.log.environment import create_log
-from replog.log.journaled import JournaledLogStore
-from replog.log.on_disk import open_log
-from replog.log.records import (
-    FIRST_RELEASE_FORMAT,
-    FORMAT_VERSION,
-    IDENTITY_KEY,
-    decode_identity,
-    encode_identity,
-    is_of_format_before,
-)
-from replog.log.space import LogLimits
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
@@ -57,6 +44,19 @@ from replog.storage.files.preallocation import NO_SPACE, lacking_room
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.meta_pages import newest_transaction
 from replog.storage.lmdb.page_cache import settle
+from replog.storage.log.environment import create_log
+from replog.storage.log.factory import open_log
+from replog.storage.log.interface import Identity as Identity
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.records import (
+    FIRST_RELEASE_FORMAT,
+    FORMAT_VERSION,
+    IDENTITY_KEY,
+    decode_identity,
+    encode_identity,
+    is_of_format_before,
+)
+from replog.storage.log.space import LogLimits
 
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock

@@ -5,7 +5,7 @@ caller holds the directory lock. Each step is atomic and durable before the next
 
 1. The ``migrated`` file is written.
 2. One transaction converts the state. The first release refuses the directory from here on.
-3. Opening the log raises its format in one transaction (``log.environment``).
+3. Opening the log raises its format in one transaction (``storage.log.environment``).
 4. The ``identity`` file is replaced (``layout``). Until then, every start begins again at step 1.
 
 ``apply.first_release`` applies the old slots that the state has not applied yet.
@@ -22,8 +22,6 @@ import lmdb
 import msgspec
 
 from replog.errors import Lacking, Refused, StorageError, StorageFull
-from replog.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
-from replog.log.report import open_pinned_log
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.process.resources import lacking
 from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
@@ -34,6 +32,8 @@ from replog.storage.files.atomic import sync_folder, write_durably
 from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_cache import settle
+from replog.storage.log.read_only import open_pinned_log
+from replog.storage.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
 
 MIGRATED_FILE: Final = "migrated"
 SESSIONS_NOTE: Final = (

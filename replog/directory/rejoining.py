@@ -23,13 +23,13 @@ from typing import Final
 import msgspec
 
 from replog.errors import Damaged, Refused, StorageError
-from replog.log.contract import Identity
-from replog.log.environment import create_log
-from replog.log.records import decode_identity, encode_identity, seal, unseal
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.process.resources import lacking
 from replog.storage.files.atomic import sync_folder, write_durably
+from replog.storage.log.environment import create_log
+from replog.storage.log.interface import Identity
+from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
 
 from .genesis import note_genesis
 from .layout import (

@@ -19,8 +19,6 @@ from pathlib import Path
 import attrs
 
 from replog.errors import Damaged, Refused, StorageError
-from replog.log.contract import Identity
-from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
 from replog.paxos.disaster_recovery import Judgement, Remains, has_quorum, judge
 from replog.paxos.membership import Membership, newest
@@ -30,6 +28,8 @@ from replog.state.backup_file import BackupFile
 from replog.state.beside import read_genesis, read_members
 from replog.state.contract import MEMBERSHIP_KEY
 from replog.state.report import verify_state
+from replog.storage.log.interface import Identity
+from replog.storage.log.read_only import PinnedLog, open_pinned_log
 
 from .genesis import noted_genesis
 from .layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted

@@ -9,9 +9,9 @@ import shutil
 from pathlib import Path
 
 from replog.errors import StorageError
-from replog.log.report import open_pinned_log
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG
 from replog.storage.files.atomic import sync_folder
+from replog.storage.log.read_only import open_pinned_log
 
 from .genesis import GENESIS_FILE
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE

@@ -10,9 +10,9 @@ from typing import Protocol
 
 from replog.apply.machine_terms import difference, machine_terms
 from replog.apply.submissions import ENVELOPE_BYTES
-from replog.log.contract import Identity
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
+from replog.storage.log.interface import Identity
 from replog.wire.codec import Hello, Welcome
 from replog.wire.link import Link
 from replog.wire.principal import Principal

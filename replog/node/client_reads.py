@@ -13,7 +13,7 @@ from typing import Protocol
 
 import attrs
 
-from replog.log.histogram import Histogram
+from replog.histogram import Histogram
 from replog.paxos.effects import ReadReady, Refusal
 from replog.wire.client_messages import NodeMessage, Query, QueryAnswers, QueryRefused
 

@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 import attrs
 
-from replog.log.histogram import Quantiles
+from replog.histogram import Quantiles
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -11,8 +11,8 @@ from typing import Final
 
 import trio
 
-from replog.log.contract import Identity
 from replog.paxos.ballot import NodeId, node_name
+from replog.storage.log.interface import Identity
 from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError

@@ -15,12 +15,12 @@ from typing import Protocol
 import trio
 
 from replog.errors import Damaged
-from replog.log.contract import LogStore
-from replog.log.writer import LogWriter, WriterStatistics
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.interface import LogStore
+from replog.storage.log.writer import LogWriter, WriterStatistics
 
 from .event_log import EventLog
 from .events import Compacted, Event, FloorInstalled, LogFull, SlotDamaged, SlotsRead, Written

@@ -17,11 +17,11 @@ import attrs
 import trio
 
 from replog.apply.applier import Applier
-from replog.log.writer import WriterStatistics
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.resources import losses
+from replog.storage.log.writer import WriterStatistics
 from replog.wire.link import Link
 from replog.wire.tls import Credentials
 

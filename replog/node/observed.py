@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Protocol
 
 from replog.apply.applier import Applier
-from replog.log.contract import Identity
 from replog.paxos.ballot import NodeId
+from replog.storage.log.interface import Identity
 from replog.wire.status import NodeStatus
 
 from .doors import Doors

@@ -19,12 +19,12 @@ import attrs
 import trio
 
 from replog.errors import StorageError
-from replog.log.contract import LogStore
-from replog.log.histogram import Quantiles
+from replog.histogram import Quantiles
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.replica import Replica
 from replog.paxos.values import stamp_of
 from replog.state.contract import StateStore
+from replog.storage.log.interface import LogStore
 from replog.wire.status import Activity
 
 from .driver import Driver

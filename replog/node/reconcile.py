@@ -11,12 +11,12 @@ from __future__ import annotations
 import msgspec
 
 from replog.errors import Damaged, Lacking, StorageFull
-from replog.log.contract import LogStore
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership, newest
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.values import STAMPS_SLOTS, decode_membership, stamp_of
+from replog.storage.log.interface import LogStore
 
 
 def reconcile(

@@ -10,10 +10,10 @@ import attrs
 from attrs.validators import ge, gt
 
 from replog.apply.sessions import SessionOptions
-from replog.log.space import LogLimits
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import kinds_checked
 from replog.paxos.options import PaxosOptions
+from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 from replog.wire.tls import TlsOptions, whole_path
 

@@ -17,7 +17,7 @@ import msgspec
 
 from replog.apply.command_loop import Outcome
 from replog.apply.outcomes import Replies
-from replog.log.histogram import Histogram
+from replog.histogram import Histogram
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.replica import Replica

@@ -12,7 +12,6 @@ import crc32c
 
 from replog.apply.records import META_KEY, Meta, encode_meta, read_membership
 from replog.errors import StorageError
-from replog.log.contract import LogStore
 from replog.paxos.ballot import BEFORE_LOG, NodeId
 from replog.paxos.membership import newest
 from replog.paxos.messages import SnapshotChunk
@@ -20,6 +19,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.values import encode_value
 from replog.state.beside import records_beside
 from replog.state.contract import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.storage.log.interface import LogStore
 
 REASON: Final = "this node is a witness: it keeps the log and no state"
 

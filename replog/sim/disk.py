@@ -9,13 +9,13 @@ from __future__ import annotations
 import msgspec
 
 from replog.errors import StorageError
-from replog.log.contract import Identity
-from replog.log.memory import MemoryLogStore
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.log.interface import Identity
+from replog.storage.log.memory_store import MemoryLogStore
 
 
 class SimLogStore(MemoryLogStore):

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from typing import Any
 
 from replog.errors import MemberRemoved, StateDiverged, StorageError
-from replog.log.journaled import JournaledLogStore
 from replog.node.driver import Driver
 from replog.node.events import Event, LogFull, PeerClosed, PeerOpened
 from replog.node.fence import Around
@@ -27,6 +26,7 @@ from replog.paxos.messages import Message
 from replog.paxos.replica import Replica
 from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateMachine
+from replog.storage.log.journal.store import JournaledLogStore
 
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .client_doors import FarEnd, SimClients, SimLink

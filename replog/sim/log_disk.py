@@ -17,8 +17,12 @@ from random import Random
 from typing import NamedTuple
 
 from replog.errors import Damaged, StorageError, StorageFull
-from replog.log.contract import Identity
-from replog.log.journal_layout import (
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.interface import Identity
+from replog.storage.log.journal.format import (
     BLOCK_BYTES,
     HEAD,
     SECTOR_BYTES,
@@ -30,12 +34,8 @@ from replog.log.journal_layout import (
     encode_header,
     unframe,
 )
-from replog.log.journaled import JournaledLogStore
-from replog.log.records import JournalMark
-from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.effects import LogWrite
-from replog.paxos.membership import Membership
-from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.records import JournalMark
 
 from .disk import SimLogStore
 

@@ -14,19 +14,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from replog.errors import Damaged, StorageError, StorageFull
-from replog.log.writer_turns import (
-    SPACE_RETRY_S,
-    Abstention,
-    Checkpoint,
-    Floor,
-    Last,
-    Look,
-    Step,
-    Submitted,
-    Work,
-    WriterTurns,
-)
-from replog.log.writer_turns import Job as LogJob
 from replog.node.events import (
     Compacted,
     Event,
@@ -42,6 +29,19 @@ from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.group_commit import (
+    SPACE_RETRY_S,
+    Abstention,
+    Checkpoint,
+    Floor,
+    Last,
+    Look,
+    Step,
+    Submitted,
+    Work,
+    WriterTurns,
+)
+from replog.storage.log.group_commit import Job as LogJob
 
 if TYPE_CHECKING:
     from .host import Host

@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.errors import SetBack, StorageError
-from replog.log.journaled import JournaledLogStore
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import node_name
 from replog.paxos.recovered_state import Recovered
+from replog.storage.log.journal.store import JournaledLogStore
 
 from .watched import WatchedApplier
 

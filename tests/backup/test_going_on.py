@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from replog.backup.restoring import Point, Restored, restore_backup
+from replog.backup.segment_file import SegmentWriter
 from replog.errors import Refused
-from replog.log.segments import SegmentWriter
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.values import Batch, encode_value
 from tests.node.machines import Ledger

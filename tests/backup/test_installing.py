@@ -15,7 +15,6 @@ from replog.backup.installing import install_backup
 from replog.directory.genesis import note_genesis
 from replog.directory.layout import format_directory, open_directory
 from replog.errors import Damaged, Refused
-from replog.log.contract import LogStore
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
@@ -24,6 +23,7 @@ from replog.paxos.messages import AcceptedSlot
 from replog.state.backup_file import BackupFile
 from replog.state.contract import GENESIS_KEY
 from replog.state.store import LmdbStateStore
+from replog.storage.log.interface import LogStore
 from tests.storage.test_log_space import small_disk
 
 from .saved import CLUSTER, SECOND_MS, lived, save

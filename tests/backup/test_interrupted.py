@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from replog.backup.restoring import restore_backup
+from replog.backup.segment_file import SegmentWriter, chains, read_segment
 from replog.directory.layout import open_directory
 from replog.errors import Refused
-from replog.log.segments import SegmentWriter, chains, read_segment
 from replog.paxos.ballot import NodeId, Slot
 from replog.state.backup_file import BackupFile
 

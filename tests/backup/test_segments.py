@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from replog.backup.segment_file import Segment, SegmentWriter, chain_from, chains, end_of, read_segment, slots_after
 from replog.errors import Damaged, Refused
-from replog.log.segments import Segment, SegmentWriter, chain_from, chains, end_of, read_segment, slots_after
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.storage.files.header import PAGE_BYTES

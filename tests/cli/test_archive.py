@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from replog.backup.segment_file import SegmentWriter
 from replog.cli.archive import _tell
 from replog.directory.layout import DirectoryLock
-from replog.log.segments import SegmentWriter
 from replog.paxos.ballot import Slot
 
 from .conftest import Replog

@@ -11,7 +11,6 @@ import pytest
 from crc32c import crc32c
 
 from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, format_directory, open_directory
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
@@ -19,6 +18,7 @@ from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
 from replog.state.store import LmdbStateStore
 from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.log.space import MIB, LogLimits
 from tests.faults.directories import ROOT, quick_path
 
 from .conftest import Replog

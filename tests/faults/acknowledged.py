@@ -12,12 +12,12 @@ import attrs
 from crc32c import crc32c
 
 from replog.directory.layout import STATE_FOLDER, open_directory
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
 from replog.state.store import LmdbStateStore
+from replog.storage.log.space import MIB, LogLimits
 
 NODE = NodeId(1)
 CLUSTER = b"cluster of tests"

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from replog.directory.layout import ORIGIN_FILE, STATE_FOLDER, format_directory
-from replog.log.space import MIB
 from replog.state.store import LmdbStateStore
+from replog.storage.log.space import MIB
 
 from .acknowledged import CLUSTER, MEMBERSHIP, NODE
 

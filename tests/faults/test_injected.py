@@ -16,7 +16,7 @@ import pytest
 
 from replog.directory.layout import open_directory
 from replog.errors import StorageError
-from replog.log.journal_file import JOURNAL_FILE
+from replog.storage.log.journal.file import JOURNAL_FILE
 
 from .acknowledged import Acknowledged, check_log, check_state
 from .directories import ROOT, adopt, formatted, workload

@@ -12,15 +12,15 @@ import os
 import sys
 from pathlib import Path
 
-import replog.log.environment
-import replog.log.journal_layout
+import replog.storage.log.environment
+import replog.storage.log.journal.format
 from replog.directory.layout import STATE_FOLDER, DataDirectory, open_directory
 from replog.errors import ReplogError, StorageFull
-from replog.log.journaled import JournaledLogStore
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.state.store import LmdbStateStore
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.space import MIB, LogLimits
 
 from .acknowledged import (
     CHOSEN_LAG,
@@ -112,7 +112,7 @@ def leave_out_syncs() -> None:
     def careless(path: Path, map_bytes: int, *, is_readonly: bool = False) -> lmdb.Environment:
         return lmdb.open(str(path), map_size=map_bytes, max_dbs=2, create=False, sync=False, lib_version=0)
 
-    replog.log.environment.open_environment = careless
+    replog.storage.log.environment.open_environment = careless
     opened = os.open
 
     def without_syncs(path: str | Path, flags: int, mode: int = 0o777) -> int:
@@ -125,7 +125,7 @@ def main(words: list[str]) -> int:
     path, said, slots, *more = words
     if "--careless" in more:
         leave_out_syncs()
-    replog.log.journal_layout.JOURNAL_BYTES = RING_BYTES  # type: ignore[misc]
+    replog.storage.log.journal.format.JOURNAL_BYTES = RING_BYTES  # type: ignore[misc]
     limits = JOURNALED if "--journal" in more else LIMITS
     try:
         directory = open_directory(Path(path))

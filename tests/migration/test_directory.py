@@ -21,10 +21,10 @@ from replog.directory.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
 from replog.directory.migration import is_first_release
 from replog.directory.rejoining import RejoiningDirectory
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
-from replog.log.space import MIB, LogLimits
 from replog.node.exposure import check_exposure
 from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
 from replog.state.store import LmdbStateStore
+from replog.storage.log.space import MIB, LogLimits
 from tests.faults.directories import ROOT, adopt
 from tests.storage.power_cut import PowerCut
 from tests.storage.test_old_formats import contents

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from .planting import Change, Mutant
 
-JOURNALED, TURNS = "log/journaled.py", "log/writer_turns.py"
-READING = "log/journal_reading.py"
+JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"
+READING = "storage/log/journal/journal_reading.py"
 LOG_DISK = ("tests/sim/test_log_disk.py",)
 """Where commands are too short to make what is wrong show."""
 

@@ -19,8 +19,12 @@ TESTS = (
     "tests/storage/test_journal_power_cut.py",
 )
 POWER_CUTS = TESTS[-1:]
-LAYOUT, READING, FILE = "log/journal_layout.py", "log/journal_reading.py", "log/journal_file.py"
-JOURNALED, OPENING = "log/journaled.py", "log/journal_opening.py"
+LAYOUT, READING, FILE = (
+    "storage/log/journal/format.py",
+    "storage/log/journal/journal_reading.py",
+    "storage/log/journal/file.py",
+)
+JOURNALED, OPENING = "storage/log/journal/store.py", "storage/log/journal/recovery.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = TESTS) -> Mutant:
@@ -79,7 +83,7 @@ MUTANTS = (
     ),
     _mutant(
         "two writes are in flight",
-        "log/writer.py",
+        "storage/log/writer.py",
         "        if not self._in_turn.acquire(blocking=False):\n"
         "            return False  # a checkpoint is under way\n",
         "        self._in_turn.acquire(blocking=False)\n",
@@ -92,13 +96,13 @@ MUTANTS = (
     ),
     _mutant(
         "what is below the floor comes back",
-        "log/changes.py",
+        "storage/log/write_batch.py",
         "    return Joined(_newest_above(floor, writes),",
         "    return Joined(_newest_above(BEFORE_LOG, writes),",
     ),
     _mutant(
         "what is below the floor is shown",
-        "log/overlay.py",
+        "storage/log/journal/overlay.py",
         " for record in write.slots if record.slot > self._floor}",
         " for record in write.slots}",
     ),
@@ -125,7 +129,7 @@ MUTANTS = (
     ),
     _mutant(
         "the format is not raised",
-        "log/environment.py",
+        "storage/log/environment.py",
         "        if is_of_format_before(stored):\n",
         "        if False:\n",
     ),
@@ -193,7 +197,7 @@ MUTANTS = (
     ),
     _mutant(
         "beside a writer the first look counts",
-        "log/report.py",
+        "storage/log/read_only.py",
         "        self._is_sure = not (self.journal.damage or self.journal.refusal) or (\n",
         "        self._is_sure = True or (\n",
     ),

@@ -14,9 +14,9 @@ import trio
 from structlog.testing import capture_logs
 
 from replog.errors import AddressSpaceFull, ReplogError, StateDiverged, StorageError, StorageFull
-from replog.log.space import LogLimits
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
+from replog.storage.log.space import LogLimits
 from replog.wire.client_messages import Ping
 
 from .machines import Moody, Signed

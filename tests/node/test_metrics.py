@@ -16,8 +16,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from replog.log.histogram import Histogram
-from replog.log.writer_turns import WriterStatistics
+from replog.histogram import Histogram
 from replog.node import metrics as metrics_module
 from replog.node import pulse
 from replog.node import report as report_module
@@ -28,6 +27,7 @@ from replog.node.metrics import METRICS
 from replog.node.shown import metrics, told
 from replog.paxos.effects import LogWrite
 from replog.paxos.roles import ReplicaStatistics
+from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
 
 from .stage import DEADLINE_S, Member, eventually, stage

@@ -16,8 +16,8 @@ from replog import LocalCluster, local_cluster
 from replog.directory.layout import IDENTITY_FILE
 from replog.errors import ChangeRefused
 from replog.joining.plans import adding, carry_out, removing
-from replog.log.records import PROMISE_KEY
 from replog.ports import free_ports
+from replog.storage.log.records import PROMISE_KEY
 from tests.cli.conftest import Done, Replog
 from tests.cli.conftest import replog as replog
 from tests.storage.test_log_damage import flip, tamper

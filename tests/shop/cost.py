@@ -31,7 +31,6 @@ from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession
 from replog.config import NodeOptions
 from replog.directory.layout import DataDirectory, format_directory, open_directory
-from replog.log.contract import LogStore
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
@@ -41,6 +40,7 @@ from replog.paxos.values import encode_value
 from replog.state.contract import StateStore
 from replog.state.memory import MemoryStateStore
 from replog.state.store import LmdbStateStore
+from replog.storage.log.interface import LogStore
 from shop_sm import Shop, ShopClient
 from shop_sm.commands import AdjustStock, Command, PlaceOrder, PutProduct, RegisterCustomer, Wanted, encode_command
 from shop_sm.queries import OrderQuery, ProductQuery, Query, encode_query

@@ -13,14 +13,14 @@ import pytest
 
 from replog.directory.inspection import inspect, verify
 from replog.directory.layout import LOG_FOLDER
-from replog.log import journal_layout
-from replog.log.journal_file import JOURNAL_FILE
-from replog.log.journal_layout import BLOCK_BYTES
-from replog.log.journal_opening import Opened, judge_journal
-from replog.log.report import open_pinned_log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
+from replog.storage.log.journal import format
+from replog.storage.log.journal.file import JOURNAL_FILE
+from replog.storage.log.journal.format import BLOCK_BYTES
+from replog.storage.log.journal.recovery import Opened, judge_journal
+from replog.storage.log.read_only import open_pinned_log
 from tests.faults.acknowledged import RING_BYTES, ballot_of, record_of
 from tests.faults.directories import ROOT, formatted, workload
 
@@ -31,7 +31,7 @@ LOOKS = 40
 
 @pytest.fixture
 def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     return formatted(quick_path / "node")
 
 
@@ -110,7 +110,7 @@ def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch
         journal(directory).write_bytes(whole)
         return found
 
-    monkeypatch.setattr("replog.log.report.judge_journal", and_the_writer_goes_on)
+    monkeypatch.setattr("replog.storage.log.read_only.judge_journal", and_the_writer_goes_on)
     with open_pinned_log(directory / LOG_FOLDER) as log:
         assert (log.journal.damage, bool(log.journal.groups)) == ("", True)
 

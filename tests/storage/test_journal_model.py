@@ -9,13 +9,13 @@ import pytest
 from crc32c import crc32c
 
 from replog.directory.layout import DataDirectory, open_directory
-from replog.log import journal_layout
-from replog.log.journaled import JournaledLogStore
-from replog.log.memory import MemoryLogStore
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.journal import format
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.memory_store import MemoryLogStore
 from tests.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES
 from tests.faults.directories import formatted
 
@@ -105,7 +105,7 @@ def test_a_log_with_a_journal_is_the_log_in_memory(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Promise, acceptances, positions, membership and every read, whatever process begins and ends in between."""
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     life = Life(quick_path / "node", seed)
     try:
         for _step in range(STEPS):

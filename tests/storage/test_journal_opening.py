@@ -15,20 +15,20 @@ from pathlib import Path
 
 import pytest
 
-import replog.log.journal_file
+import replog.storage.log.journal.file
 from replog.directory.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.errors import Damaged, StorageError
-from replog.log import journal_layout
-from replog.log.journal_file import JOURNAL_FILE, FileOnDisk, Journal
-from replog.log.journal_layout import BLOCK_BYTES, SECTOR_BYTES
-from replog.log.journaled import JournaledLogStore
-from replog.log.records import JournalMark
-from replog.log.report import open_pinned_log
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.recovered_state import Recovered
 from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.log.journal import format
+from replog.storage.log.journal.file import JOURNAL_FILE, FileOnDisk, Journal
+from replog.storage.log.journal.format import BLOCK_BYTES, SECTOR_BYTES
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.read_only import open_pinned_log
+from replog.storage.log.records import JournalMark
+from replog.storage.log.space import MIB, LogLimits
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, ballot_of, record_of
 
 RING_BYTES = 64 * 1024
@@ -39,7 +39,7 @@ PROMISE = Ballot(99, NODE)
 
 @pytest.fixture
 def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     format_directory(quick_path / "node", node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     return quick_path / "node"
 
@@ -289,13 +289,13 @@ def test_the_journal_of_another_node_is_refused(directory: Path, quick_path: Pat
     shutil.copy(journal(other), journal(directory))
     assert "belongs to another directory" in refusal(directory, StorageError)
     earlier = bytearray(own)
-    ring = journal_layout.Ring(b"an earlier one's", RING_BYTES)
+    ring = format.Ring(b"an earlier one's", RING_BYTES)
     with opened(other) as store:
         store.recover()
-        earlier[:BLOCK_BYTES] = journal_layout.encode_header(ring, store.identity)
+        earlier[:BLOCK_BYTES] = format.encode_header(ring, store.identity)
     journal(directory).write_bytes(own)
     with opened(directory) as store:
-        earlier[:BLOCK_BYTES] = journal_layout.encode_header(ring, store.identity)
+        earlier[:BLOCK_BYTES] = format.encode_header(ring, store.identity)
     journal(directory).write_bytes(earlier)
     assert "another one than the log was written beside" in refusal(directory)
 
@@ -380,7 +380,7 @@ def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr(replog.log.journal_file, "write_zeros", full)
+        patch.setattr(replog.storage.log.journal.file, "write_zeros", full)
         with opened(directory) as store:
             store.recover()
             assert "no room" in store.lack
@@ -400,7 +400,7 @@ def test_nothing_that_the_log_does_not_cover_is_ever_written_over(directory: Pat
     with opened(directory) as store:
         store.recover()
         write(store, 1)
-    ring = journal_layout.Ring(mark(directory).id, RING_BYTES)
+    ring = format.Ring(mark(directory).id, RING_BYTES)
     careless = Journal(FileOnDisk(journal(directory)), ring, mark(directory))
 
     def write_on(count: int) -> None:

@@ -12,12 +12,12 @@ import pytest
 
 from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import ReplogError
-from replog.log import journal_layout
-from replog.log.journal_file import JOURNAL_FILE
-from replog.log.report import open_pinned_log
-from replog.log.space import MIB
 from replog.paxos.ballot import Ballot, NodeId
 from replog.state.store import LmdbStateStore
+from replog.storage.log.journal import format
+from replog.storage.log.journal.file import JOURNAL_FILE
+from replog.storage.log.read_only import open_pinned_log
+from replog.storage.log.space import MIB
 from tests.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES, Acknowledged, check_log, check_state
 from tests.faults.directories import adopt, unpack
 
@@ -32,7 +32,7 @@ SEEDS = (None, 1, 2)
 
 @pytest.fixture(autouse=True)
 def _small_ring(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
 
 
 def check(directory: Path, said: Acknowledged) -> None:

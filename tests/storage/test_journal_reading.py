@@ -14,8 +14,12 @@ from functools import cache
 import pytest
 
 from replog.errors import Damaged, StorageError
-from replog.log.contract import Identity
-from replog.log.journal_layout import (
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.interface import Identity
+from replog.storage.log.journal.format import (
     BLOCK_BYTES,
     BLOCK_PAYLOAD_BYTES,
     FIRST_BLOCK,
@@ -31,12 +35,8 @@ from replog.log.journal_layout import (
     encode_body,
     encode_header,
 )
-from replog.log.journal_reading import Anchor, Found, check_anchor, read_records
-from replog.log.records import JournalMark
-from replog.paxos.ballot import Ballot, NodeId, Slot
-from replog.paxos.effects import LogWrite
-from replog.paxos.membership import Membership
-from replog.paxos.messages import AcceptedSlot
+from replog.storage.log.journal.journal_reading import Anchor, Found, check_anchor, read_records
+from replog.storage.log.records import JournalMark
 
 RING = Ring(b"journal of tests", 64 * 1024)
 MEMBERS = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))

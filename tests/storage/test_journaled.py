@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from replog.errors import StorageFull
-from replog.log import journal_layout
-from replog.log.journaled import CHECKPOINT_AGE_S, JournaledLogStore
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
+from replog.storage.log.journal import format
+from replog.storage.log.journal.store import CHECKPOINT_AGE_S, JournaledLogStore
+from replog.storage.log.space import MIB, LogLimits
 from tests.faults.acknowledged import RING_BYTES, record_of
 from tests.faults.directories import formatted
 
@@ -21,7 +21,7 @@ from .test_log_space import BALLOT, _fill, _fill_with_ballast, record, small_dis
 
 @pytest.fixture
 def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     return formatted(quick_path / "node")
 
 
@@ -204,7 +204,7 @@ def test_what_is_too_large_for_a_record_goes_to_the_log_behind_what_waits(direct
 
 def test_room_is_found_before_the_journal_is_written(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full disk refuses the group while nothing was tried, and what was journaled finds its room (J9)."""
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", 2 * MIB)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", 2 * MIB)
     with small_disk(quick_path / "disk", "8m") as disk:
         path = formatted(disk / "node")
         limits = LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=True)
@@ -239,7 +239,7 @@ def test_pending_groups_keep_their_room(directory: Path) -> None:
 
 def test_a_start_on_a_full_disk_takes_its_journal_over(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The room was reserved before it was journaled."""
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     with small_disk(quick_path / "disk", "4m") as disk:
         path = formatted(disk / "node")
         killed(path)

@@ -11,15 +11,15 @@ from crc32c import crc32c
 
 from replog.directory.layout import LOG_FOLDER
 from replog.errors import Damaged
-from replog.log.environment import LOG_LAYOUT
-from replog.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
-from replog.log.store import LmdbLogStore
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.leaf_shapes import NODE_HEADER_BYTES, LeafShapes
 from replog.storage.lmdb.page_check import PageReport, check_pages
+from replog.storage.log.environment import LOG_LAYOUT
+from replog.storage.log.lmdb_store import LmdbLogStore
+from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
 from tests.faults.acknowledged import LIMITS
 from tests.faults.directories import formatted
 

@@ -19,13 +19,13 @@ from crc32c import crc32c
 
 from replog.directory.layout import LOG_FOLDER, open_directory
 from replog.errors import Damaged, StorageError
-from replog.log.environment import LOG_LAYOUT
-from replog.log.report import PinnedLog, open_pinned_log
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import check_pages
+from replog.storage.log.environment import LOG_LAYOUT
+from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from tests.faults.acknowledged import LIMITS
 from tests.faults.directories import formatted
 

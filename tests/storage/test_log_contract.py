@@ -14,11 +14,6 @@ from crc32c import crc32c
 
 from replog.directory.layout import DataDirectory, format_directory, open_directory
 from replog.errors import Damaged
-from replog.log import journal_layout
-from replog.log.contract import LogStore
-from replog.log.journaled import JournaledLogStore
-from replog.log.records import Promised, encode_promise
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
@@ -26,6 +21,11 @@ from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
 from replog.sim.disk import SimLogStore
 from replog.sim.log_disk import SimDisk
+from replog.storage.log.interface import LogStore
+from replog.storage.log.journal import format
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.records import Promised, encode_promise
+from replog.storage.log.space import MIB, LogLimits
 
 CLUSTER = b"cluster of tests"
 NODE = NodeId(2)
@@ -165,7 +165,7 @@ DISKS = {
 
 @pytest.fixture(params=DISKS.values(), ids=DISKS)
 def disk(request: pytest.FixtureRequest, quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Disk]:
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     made: Disk = request.param(quick_path)
     yield made
     made.close()

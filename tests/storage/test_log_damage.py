@@ -16,11 +16,17 @@ import msgspec
 import pytest
 from crc32c import crc32c
 
-import replog.log.scan
+import replog.storage.log.scan
 from replog.directory.layout import LOG_FOLDER, open_directory
 from replog.errors import Damaged
-from replog.log.journaled import JournaledLogStore
-from replog.log.records import (
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recovered_state import Recovered
+from replog.storage.lmdb.environment import open_environment
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.lmdb_store import LmdbLogStore
+from replog.storage.log.records import (
     IDENTITY_KEY,
     MEMBERSHIP_KEY,
     POSITION_KEY,
@@ -33,12 +39,6 @@ from replog.log.records import (
     seal_slots,
     slot_key,
 )
-from replog.log.store import LmdbLogStore
-from replog.paxos.ballot import Ballot, NodeId, Slot
-from replog.paxos.effects import LogWrite
-from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
-from replog.storage.lmdb.environment import open_environment
 from tests.faults.acknowledged import LIMITS, record_of
 from tests.faults.directories import formatted
 
@@ -166,7 +166,7 @@ def test_a_start_goes_over_what_is_chosen_once(directory: Path, monkeypatch: pyt
     verified: list[int] = []
     with opened(directory) as store:
         assert store.recover().damaged_chosen == (2, 4, 6)
-        monkeypatch.setattr(replog.log.scan, "check_slot", lambda slot, _data: verified.append(slot))
+        monkeypatch.setattr(replog.storage.log.scan, "check_slot", lambda slot, _data: verified.append(slot))
         store.write([LogWrite(None, (record_of(4),), Slot(14))])
         store.compact(Slot(2), slots_max=10)
         assert store.recover().damaged_chosen == (6, 13, 14)
@@ -178,7 +178,7 @@ def test_a_gap_costs_no_reading_of_what_stands_behind_it(directory: Path, monkey
     tamper(directory, lambda transaction, slots: [transaction.delete(slot_key(slot), db=slots) for slot in (2, 3, 4)])
     with opened(directory) as store:
         store.recover()
-        monkeypatch.delattr(replog.log.scan, "slots_from")
+        monkeypatch.delattr(replog.storage.log.scan, "slots_from")
         assert store.recover().damaged_chosen == (2, 3, 4)
 
 

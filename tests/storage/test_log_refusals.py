@@ -22,9 +22,9 @@ import pytest
 
 from replog.directory.layout import IDENTITY_FILE, LOCK_FILE, LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.errors import Damaged, Lacking, Refused, ReplogError, StorageError
-from replog.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from replog.paxos.effects import LogWrite
 from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, ballot_of, record_of
 from tests.faults.directories import ROOT, adopt
 
@@ -39,7 +39,7 @@ sys.stdin.read()
 KILLED = """
 import os, pathlib, signal, sys
 from replog.directory.layout import open_directory
-from replog.log.space import LogLimits
+from replog.storage.log.space import LogLimits
 from replog.paxos.effects import LogWrite
 from tests.faults.acknowledged import ballot_of
 store = open_directory(pathlib.Path(sys.argv[1])).open_log(LogLimits(reserve_bytes=0, journal=sys.argv[3] == "True"))

@@ -25,17 +25,17 @@ from replog.cli_kit.running import next_step
 from replog.directory.founding import found_cluster
 from replog.directory.layout import LOG_FOLDER, format_directory, open_directory
 from replog.errors import Lacking, Refused, StorageFull
-from replog.log.environment import LOG_LAYOUT
-from replog.log.journaled import JournaledLogStore
-from replog.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
-from replog.log.space import MIB, PATH_BYTES, LogLimits
-from replog.log.writer import LogWriter
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import PageReport, check_pages
+from replog.storage.log.environment import LOG_LAYOUT
+from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
+from replog.storage.log.space import MIB, PATH_BYTES, LogLimits
+from replog.storage.log.writer import LogWriter
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE
 from tests.faults.directories import ROOT
 
@@ -135,7 +135,7 @@ def test_a_log_that_retains_slots_stays_within_its_bound(
 
 HOLD_A_VIEW = """
 import pathlib, sys
-from replog.log.report import open_pinned_log
+from replog.storage.log.read_only import open_pinned_log
 with open_pinned_log(pathlib.Path(sys.argv[1])):
     print("pinned", flush=True)
     sys.stdin.read()
@@ -286,7 +286,7 @@ def test_a_full_disk_is_waited_for_and_left_behind_unaided(quick_path: Path) -> 
 
 LOOK = """
 import pathlib, sys
-from replog.log.report import open_pinned_log
+from replog.storage.log.read_only import open_pinned_log
 with open_pinned_log(pathlib.Path(sys.argv[1])):
     print("looks", flush=True)
     sys.stdin.read()
@@ -343,7 +343,7 @@ def test_a_quota_of_the_system_is_a_full_disk(quick_path: Path, monkeypatch: pyt
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False, reserve_bytes=MIB)) as store,
     ):
-        monkeypatch.setattr("replog.log.space.os", _Overstating())
+        monkeypatch.setattr("replog.storage.log.space.os", _Overstating())
         ballast = disk / "ballast"
         ballast.write_bytes(bytes(2 * MIB))
         assert not store.is_nearly_full()

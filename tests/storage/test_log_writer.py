@@ -17,15 +17,15 @@ from crc32c import crc32c
 
 from replog.directory.layout import open_directory
 from replog.errors import StorageError, StorageFull
-from replog.log import journal_layout
-from replog.log.contract import LogStore
-from replog.log.space import LogLimits
-from replog.log.writer import LogWriter
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.sim.disk import SimLogStore
+from replog.storage.log.interface import LogStore
+from replog.storage.log.journal import format
+from replog.storage.log.space import LogLimits
+from replog.storage.log.writer import LogWriter
 from tests.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES
 from tests.faults.directories import formatted
 
@@ -364,7 +364,7 @@ def test_a_store_that_failed_is_not_finished(log: GatedLog, owner: Owner) -> Non
 @pytest.mark.parametrize("limits", [LIMITS, JOURNALED], ids=["lmdb", "journal"])
 def test_reads_go_on_beside_the_writer(quick_path: Path, monkeypatch: pytest.MonkeyPatch, limits: LogLimits) -> None:
     """Slots are read from the real log while it is written, checkpointed and compacted, and are whole or gone."""
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", RING_BYTES)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     held = open_directory(formatted(quick_path / "node"))
     store = held.open_log(limits)
     store.recover()

@@ -18,14 +18,14 @@ import pytest
 from replog.directory.inspection import Finding, inspect, verify
 from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import StorageError
-from replog.log import journal_layout
-from replog.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal
-from replog.log.report import open_pinned_log
-from replog.log.space import MIB, LogLimits
 from replog.paxos.ballot import Ballot, NodeId
 from replog.paxos.recovered_state import Recovered
 from replog.state.report import look_at_state, verify_state
 from replog.state.store import LmdbStateStore
+from replog.storage.log.journal import format
+from replog.storage.log.read_only import open_pinned_log
+from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal
+from replog.storage.log.space import MIB, LogLimits
 from tests.faults.directories import adopt, unpack
 
 ARCHIVE = Path(__file__).parent / "old_directory.tar.xz"
@@ -100,7 +100,7 @@ def test_a_node_does_not_start_on_it(old: Path) -> None:
 @pytest.fixture
 def before(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A stopped node's directory of format 4."""
-    monkeypatch.setattr(journal_layout, "JOURNAL_BYTES", 2**16)
+    monkeypatch.setattr(format, "JOURNAL_BYTES", 2**16)
     unpack(ARCHIVE_OF_FORMAT_4, quick_path)
     adopt(quick_path / "old")
     return quick_path / "old"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.log.unchosen_sum import UnchosenSum
 from replog.paxos.ballot import Slot
+from replog.storage.log.unchosen_sum import UnchosenSum
 
 slots = st.integers(1, 8).map(Slot)
 checksums = st.integers(0, 2**32 - 1)

@@ -25,7 +25,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import encode_value
 
-from .contract import Identity
+from .interface import Identity
 
 FORMAT_VERSION: Final = 5
 """Of everything in ``log/``; another version is refused, never guessed at."""

@@ -20,18 +20,18 @@ from replog.process.resources import lacking
 from replog.storage.files.atomic import open_anew, sync_folder
 from replog.storage.files.preallocation import NO_SPACE, write_zeros
 from replog.storage.lmdb.page_cache import settle
+from replog.storage.log.interface import Identity
+from replog.storage.log.records import JournalMark
 
-from . import journal_layout
-from .contract import Identity
-from .journal_contract import JournalFile
-from .journal_layout import (
+from . import format
+from .format import (
     BLOCK_BYTES,
     FIRST_BLOCK,
     Ring,
     decode_header,
     encode_header,
 )
-from .records import JournalMark
+from .interface import JournalFile
 
 JOURNAL_FILE: Final = "journal"
 CHECKPOINT_BYTES: Final = 2**20
@@ -132,7 +132,7 @@ class FileOnDisk:
 
     def create(self, owner: Identity) -> Ring | None:
         """See ``JournalFile``."""
-        return create_journal(self.path, owner, journal_layout.JOURNAL_BYTES)
+        return create_journal(self.path, owner, format.JOURNAL_BYTES)
 
     def begin(self) -> None:
         """See ``JournalFile``."""

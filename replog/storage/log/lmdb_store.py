@@ -32,9 +32,8 @@ from replog.paxos.recovered_state import Recovered
 from replog.storage.files.fail_stop import Failure
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading
 
-from .changes import Change, Joined, join_writes
-from .contract import Identity
 from .environment import LogEnvironment, open_log_environment
+from .interface import Identity
 from .records import (
     MEMBERSHIP_KEY,
     POSITION_KEY,
@@ -52,6 +51,7 @@ from .records import (
 from .scan import Judged, LogScan, damaged_slots, read_slots
 from .space import MIB, LogLimits, LogSpace
 from .unchosen_sum import UnchosenSum
+from .write_batch import Change, Joined, join_writes
 
 _DROP_SLOTS_MAX: Final = 1024
 _FREE_BYTES_ENOUGH: Final = 16 * MIB

@@ -15,7 +15,9 @@ from typing import Final
 
 import attrs
 
-from .journal_layout import (
+from replog.storage.log.records import JournalMark
+
+from .format import (
     BLOCK_BYTES,
     FIRST_BLOCK,
     HEAD,
@@ -27,7 +29,6 @@ from .journal_layout import (
     head_crc,
     unframe,
 )
-from .records import JournalMark
 
 _STAMPED: Final = struct.Struct(f">QI{SECTOR_PAYLOAD_BYTES}x")
 

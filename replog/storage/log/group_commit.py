@@ -18,12 +18,12 @@ from typing import Final
 import msgspec
 
 from replog.errors import StorageFull
+from replog.histogram import Histogram, Quantiles
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 
-from .contract import LogStore
-from .histogram import Histogram, Quantiles
+from .interface import LogStore
 
 GROUP_BYTES_MAX: Final = 64 * 2**20
 """A group is closed at this size, so that one transaction stays bounded."""

@@ -25,12 +25,12 @@ from replog.paxos.values import genesis_of
 from replog.storage.lmdb.page_check import PageReport
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
-from .contract import Identity
 from .environment import LOG_LAYOUT, NEVER_FRESH
-from .journal_file import name_of
-from .journal_layout import decode_body
-from .journal_opening import judge_journal
-from .overlay import Overlay
+from .interface import Identity
+from .journal.file import name_of
+from .journal.format import decode_body
+from .journal.overlay import Overlay
+from .journal.recovery import judge_journal
 from .records import (
     IDENTITY_KEY,
     MEMBERSHIP_KEY,

@@ -26,8 +26,7 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-
-from .contract import Identity
+from replog.storage.log.interface import Identity
 
 BLOCK_BYTES: Final = 4096
 SECTOR_BYTES: Final = 512

@@ -27,14 +27,14 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.log.interface import Identity
+from replog.storage.log.records import NO_JOURNAL, REPAIR, JournalMark
 
-from .contract import Identity
-from .journal_contract import JournalFile, LogBehind
-from .journal_file import Journal
-from .journal_layout import Ring, decode_body, encode_body
-from .journal_opening import Opened, open_journal
+from .file import Journal
+from .format import Ring, decode_body, encode_body
+from .interface import JournalFile, LogBehind
 from .overlay import Overlay
-from .records import NO_JOURNAL, REPAIR, JournalMark
+from .recovery import Opened, open_journal
 
 CHECKPOINT_AGE_S: Final = 0.05
 CHECKPOINT_SHARE: Final = 20

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from .contract import Identity
-from .journal_file import FileOnDisk, name_of
-from .journaled import JournaledLogStore
+from .interface import Identity
+from .journal.file import FileOnDisk, name_of
+from .journal.store import JournaledLogStore
+from .lmdb_store import LmdbLogStore
 from .space import LogLimits
-from .store import LmdbLogStore
 
 
 def open_log(

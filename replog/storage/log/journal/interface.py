@@ -14,10 +14,10 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.files.fail_stop import Failure
+from replog.storage.log.interface import DurableLog, Identity
+from replog.storage.log.records import JournalMark, Position
 
-from .contract import DurableLog, Identity
-from .journal_layout import Ring
-from .records import JournalMark, Position
+from .format import Ring
 
 
 class LogBehind(DurableLog, Protocol):

@@ -15,14 +15,14 @@ from typing import Final
 import attrs
 
 from replog.errors import Damaged, StorageError
+from replog.storage.log.environment import NEVER_FRESH
+from replog.storage.log.interface import Identity
+from replog.storage.log.records import NO_JOURNAL, JournalMark
 
-from .contract import Identity
-from .environment import NEVER_FRESH
-from .journal_contract import JournalFile
-from .journal_file import read_journal
-from .journal_layout import Ring
+from .file import read_journal
+from .format import Ring
+from .interface import JournalFile
 from .journal_reading import Anchor, Found, check_anchor, highest_stamp, read_records
-from .records import NO_JOURNAL, JournalMark
 
 _ONLY_THERE: Final = (
     "What the node wrote last may be nowhere else, so nothing was changed. If the file was moved, put back the one "

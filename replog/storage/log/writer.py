@@ -26,8 +26,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 
-from .contract import LogStore
-from .writer_turns import (
+from .group_commit import (
     SPACE_RETRY_S,
     Abstention,
     Floor,
@@ -38,6 +37,7 @@ from .writer_turns import (
     WriterStatistics,
     WriterTurns,
 )
+from .interface import LogStore
 
 __all__ = ["LogWriter", "WriterStatistics"]
 

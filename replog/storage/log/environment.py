@@ -23,7 +23,7 @@ from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_com
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
 
-from .contract import Identity
+from .interface import Identity
 from .records import (
     FORMAT_VERSION,
     IDENTITY_KEY,

@@ -19,7 +19,7 @@ from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
 from replog.storage.files.fail_stop import Failure
 
-from .contract import Identity
+from .interface import Identity
 from .records import JournalMark, Position
 
 

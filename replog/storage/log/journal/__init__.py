@@ -1,0 +1,1 @@
+"""The write-ahead journal that makes log writes durable before they reach LMDB."""

@@ -44,9 +44,9 @@ from .paxos.ballot import node_name
 from .process.fork import close_descriptor, own
 from .process.logger import Logger
 from .process.resources import lacking, small_limits
-from .state.environment import remove_folder
-from .state.store import LmdbStateStore
 from .state_machine import StateMachine
+from .storage.state.environment import remove_folder
+from .storage.state.lmdb_store import LmdbStateStore
 from .wire.addresses import split_address
 from .wire.names import why_unknown
 from .wire.principal import impostor

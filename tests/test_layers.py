@@ -114,4 +114,12 @@ def test_the_front_page_brings_nothing_along() -> None:
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     front, client = (set(line.split()) for line in done.stdout.splitlines())
     assert not {name for name in front if name.startswith("replog.")}
-    assert not client & {"lmdb", "structlog", "rich", "cyclopts", "replog.node", "replog.storage.log", "replog.state"}
+    assert not client & {
+        "lmdb",
+        "structlog",
+        "rich",
+        "cyclopts",
+        "replog.node",
+        "replog.storage.log",
+        "replog.storage.state",
+    }

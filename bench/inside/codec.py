@@ -19,8 +19,8 @@ from replog.apply.submissions import Commands, OpenSession, decode_submission
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import Accept
 from replog.paxos.values import Batch, decode_value, encode_value
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateMachine
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind, decode_payload, encode_frame
 from shop_sm import Shop

@@ -27,10 +27,10 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.state.store import LmdbStateStore
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.space import LogLimits
 from replog.storage.log.writer import LogWriter
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 RECORD_BYTES = 200
 BALLOT = Ballot(1, NodeId(1))

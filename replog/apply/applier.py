@@ -26,8 +26,8 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
 from replog.process.logger import Logger
-from replog.state.contract import BARE_KEY, GENESIS_KEY, StateStore
 from replog.state_machine import StateMachine
+from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
 from .command_loop import CommandLoop, Outcome, SlotRun

@@ -23,8 +23,8 @@ from typing import Final, NoReturn
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
 from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
-from replog.state.contract import StateStore
 from replog.state_machine import Command, StateMachine
+from replog.storage.state.interface import StateStore
 
 from .digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
 from .fixed_stack import DIGITS, get_digits, get_limit, set_limit

@@ -24,8 +24,8 @@ import msgspec
 import xxhash
 
 from replog.errors import StorageError, error_text
-from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
+from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 
 from .command_loop import CommandLoop, SlotRun
 from .first_release_layout import decode_first_release

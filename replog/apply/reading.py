@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from replog.errors import StorageError
-from replog.state.contract import StateStore
+from replog.storage.state.interface import StateStore
 
 from .state_access import Reader
 

@@ -14,8 +14,8 @@ from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership, encode_value, genesis_of
-from replog.state.beside import records_beside
-from replog.state.contract import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.storage.state.beside import records_beside
+from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
 from .machine_terms import APPLY_VERSION
 from .sessions import SessionOptions

@@ -14,7 +14,7 @@ from typing import Final
 
 from replog.errors import Refused
 from replog.paxos.ballot import Slot
-from replog.state.contract import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
 from .records import (
     Meta,

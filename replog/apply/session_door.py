@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from replog.paxos.ballot import Slot
-from replog.state.contract import StateStore
+from replog.storage.state.interface import StateStore
 
 from .command_loop import SlotRun
 from .limits import OFFSET_BITS, REPLIES_KEPT_BYTES_MAX, SLOT_COMMANDS_MAX

@@ -20,9 +20,9 @@ from typing import Any, Final, NoReturn, TypeVar, overload
 from weakref import ref
 
 from replog.errors import StorageError
-from replog.state.contract import StateStore
-from replog.state.overlay import Generation, Window, lay_over, scan_by_windows
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
+from replog.storage.state.interface import StateStore
+from replog.storage.state.write_buffer import Generation, Window, lay_over, scan_by_windows
 
 from .fixed_stack import get_limit, set_limit
 

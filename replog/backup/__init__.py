@@ -2,5 +2,5 @@
 
 from __future__ import annotations
 
-from replog.state.backup_file import BackupFacts as BackupFacts
-from replog.state.backup_file import BackupFile as BackupFile
+from replog.storage.state.backup_file import BackupFacts as BackupFacts
+from replog.storage.state.backup_file import BackupFile as BackupFile

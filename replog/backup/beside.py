@@ -19,9 +19,9 @@ from replog.client.state_reader import NEWER_S, overdue
 from replog.directory.layout import STATE_FOLDER, read_identity, refuse_unformatted
 from replog.errors import Refused
 from replog.paxos.ballot import node_name
-from replog.state.backup_file import BackupWriter
-from replog.state.beside import snapshot_beside
-from replog.state.snapshot import LmdbStateSnapshot
+from replog.storage.state.backup_file import BackupWriter
+from replog.storage.state.beside import snapshot_beside
+from replog.storage.state.snapshot_stream import LmdbStateSnapshot
 
 _PIECE_BYTES: Final = 2**20
 _PAUSE_S: Final = 0.1

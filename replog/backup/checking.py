@@ -10,8 +10,8 @@ from typing import Any
 from replog.apply.applier import Applier
 from replog.apply.records import read_meta
 from replog.errors import Damaged
-from replog.state.backup_file import BackupFacts, BackupFile, Progress
-from replog.state.store import LmdbStateStore
+from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .restoring import load_into, session_options
 

@@ -19,14 +19,14 @@ from replog.directory.genesis import noted_genesis
 from replog.directory.layout import open_directory, read_identity
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
-from replog.state.backup_file import BackupFacts, BackupFile, Progress
-from replog.state.beside import read_genesis
-from replog.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_folder
-from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import sync_folder
 from replog.storage.files.preallocation import is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE, put_in_place
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
+from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
+from replog.storage.state.beside import read_genesis
+from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_folder
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:

@@ -33,10 +33,10 @@ from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.disaster_recovery import stranded
 from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, stamp_of
-from replog.state.backup_file import BackupFile
-from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import replaceable, write_durably
 from replog.storage.log.read_only import open_pinned_log
+from replog.storage.state.backup_file import BackupFile
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .installing import is_same_log
 from .restoring import load_into

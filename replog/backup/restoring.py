@@ -23,8 +23,8 @@ from replog.errors import Refused, StorageFull
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import stamp_of
-from replog.state.backup_file import BackupFacts, BackupFile, Progress
-from replog.state.store import LmdbStateStore
+from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 _SESSIONS = "[sessions] "
 _TELL_EVERY_SLOTS = 1_000

@@ -12,8 +12,8 @@ from typing import Final
 import attrs
 
 from replog.errors import ConfigError, Damaged, Refused
-from replog.state.backup_file import BACKUP_BEGINNING, BackupFacts, BackupFile
 from replog.storage.files.atomic import replaceable
+from replog.storage.state.backup_file import BACKUP_BEGINNING, BackupFacts, BackupFile
 
 _SUFFIX: Final = ".backup"
 _NAME: Final = re.compile(r"(\d{8}T\d{6}Z)-slot-(\d+)\.backup")

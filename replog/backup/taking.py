@@ -22,8 +22,8 @@ from replog.client import NodeStatus, TlsChoice
 from replog.client.one_node import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
 from replog.client.state_reader import StateReader
 from replog.errors import Refused, Unavailable
-from replog.state.backup_file import BackupFacts, BackupWriter, Progress
-from replog.state.contract import GENESIS_KEY
+from replog.storage.state.backup_file import BackupFacts, BackupWriter, Progress
+from replog.storage.state.interface import GENESIS_KEY
 
 from .beside import copy_state, owner_of
 from .shelf import checked, partial_of, place_of

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged
-from replog.state.contract import GENESIS_KEY, StateStore
 from replog.storage.files.atomic import write_durably
 from replog.storage.log.records import seal, unseal
+from replog.storage.state.interface import GENESIS_KEY, StateStore
 
 GENESIS_FILE: Final = GENESIS_KEY.decode()
 

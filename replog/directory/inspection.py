@@ -19,15 +19,15 @@ from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Ballot, Slot, node_name
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.state.beside import read_genesis
-from replog.state.report import StateReport as StateReport
-from replog.state.report import look_at_state, verify_state
-from replog.state.trouble import NOT_FROM_LOG
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.interface import Identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.log.records import Position
+from replog.storage.state.beside import read_genesis
+from replog.storage.state.errors import NOT_FROM_LOG
+from replog.storage.state.read_only import StateReport as StateReport
+from replog.storage.state.read_only import look_at_state, verify_state
 
 from .genesis import noted_genesis
 from .layout import (

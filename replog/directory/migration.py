@@ -24,16 +24,16 @@ import msgspec
 from replog.errors import Lacking, Refused, StorageError, StorageFull
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.process.resources import lacking
-from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
-from replog.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
-from replog.state.rows import RECORDS, seal
-from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import sync_folder, write_durably
 from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
+from replog.storage.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
+from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.rows import RECORDS, seal
 
 MIGRATED_FILE: Final = "migrated"
 SESSIONS_NOTE: Final = (

@@ -31,7 +31,7 @@ from replog.paxos.effects import Effects, NoticeKind, Refusal
 from replog.paxos.membership import newest
 from replog.paxos.messages import AcceptedSlot, SnapshotChunk
 from replog.paxos.replica import Replica
-from replog.state.contract import StateStore
+from replog.storage.state.interface import StateStore
 
 from .applying import Applying
 from .clients import Clients

@@ -24,7 +24,7 @@ from replog.paxos.describe import describe_message, describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot, Message
-from replog.state.contract import StateStore
+from replog.storage.state.interface import StateStore
 
 from .applying import COUNTED
 from .client_link import ClientLink

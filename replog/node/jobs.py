@@ -10,7 +10,7 @@ import attrs
 from replog.errors import Damaged
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import ReceivedChunk
-from replog.state.contract import StateSnapshot, StateStore
+from replog.storage.state.interface import StateSnapshot, StateStore
 
 from .client_link import ClientLink
 from .state_askers import Asked

@@ -16,7 +16,7 @@ import attrs
 
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.replica import Replica
-from replog.state.contract import StateSnapshot
+from replog.storage.state.interface import StateSnapshot
 
 from .client_link import ClientLink
 from .state_askers import Asked

@@ -23,8 +23,8 @@ from replog.histogram import Quantiles
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.replica import Replica
 from replog.paxos.values import stamp_of
-from replog.state.contract import StateStore
 from replog.storage.log.interface import LogStore
+from replog.storage.state.interface import StateStore
 from replog.wire.status import Activity
 
 from .driver import Driver

@@ -27,9 +27,9 @@ from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
 from replog.process.fork import end_child, own
 from replog.process.logger import Logger
-from replog.state.contract import StateStore
 from replog.state_machine import StateMachine
 from replog.storage.log.interface import LogStore
+from replog.storage.state.interface import StateStore
 from replog.wire.asking import Answer, ask
 from replog.wire.budget import Budget
 from replog.wire.client_messages import Status, StatusRequest

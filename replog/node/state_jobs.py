@@ -27,7 +27,7 @@ from replog.paxos.messages import SnapshotChunk
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.paxos.shared.peers import GUESTS_MAX
-from replog.state.contract import StateSnapshot, StateStore
+from replog.storage.state.interface import StateSnapshot, StateStore
 from replog.wire.client_messages import StatePiece
 
 from .catching_up import CatchingUp

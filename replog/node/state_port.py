@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import trio
 
-from replog.state.contract import StateStore
+from replog.storage.state.interface import StateStore
 
 from .events import Event, StateJobDone
 from .jobs import Job

@@ -17,9 +17,9 @@ from replog.paxos.membership import newest
 from replog.paxos.messages import SnapshotChunk
 from replog.paxos.replica import Replica
 from replog.paxos.values import encode_value
-from replog.state.beside import records_beside
-from replog.state.contract import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 from replog.storage.log.interface import LogStore
+from replog.storage.state.beside import records_beside
+from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
 REASON: Final = "this node is a witness: it keeps the log and no state"
 

@@ -25,7 +25,7 @@ from replog.apply.applier import Applier
 from replog.apply.sessions import SessionOptions
 from replog.errors import Lacking
 from replog.paxos.ballot import Slot
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .users_workload import load_workload
 from .workload import UNSTEADY, Unsteady

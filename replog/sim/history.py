@@ -30,8 +30,8 @@ from replog.errors import (
 from replog.node.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State, StateMachine, StateView
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel

@@ -24,9 +24,9 @@ from replog.node.recording import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
 from replog.paxos.replica import Replica
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateMachine
 from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers import ProtocolChecker, Violation, ViolationFound
 from .client_doors import FarEnd, SimClients, SimLink

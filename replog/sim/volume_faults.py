@@ -7,7 +7,7 @@ from typing import Final
 
 from replog.node.identity_check import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .disk_faults import DiskFaults
 from .ground import Ground

@@ -315,7 +315,7 @@ class RequestRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class StatePiece(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=54):
-    """A piece of a snapshot of the state (``state.snapshot``).
+    """A piece of a snapshot of the state (``storage.state.snapshot_stream``).
 
     Parameters
     ----------

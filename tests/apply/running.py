@@ -12,10 +12,10 @@ from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submissions import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.state.contract import StateStore
-from replog.state.memory import MemoryStateStore
-from replog.state.store import LmdbStateStore
 from replog.state_machine import Command, State, StateMachine, StateView
+from replog.storage.state.interface import StateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 KEY = session_key(b"k" * 16)
 

@@ -14,8 +14,8 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, Batch, encode_value, genesis_of
-from replog.state.contract import BARE_KEY, GENESIS_KEY, StateStore
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from tests.node.machines import Ledger
 
 FORGED = encode_value(Batch(500, []))[:-1] + b"no list"

@@ -10,7 +10,7 @@ from replog.apply.applier import Applier
 from replog.config import load_state_machine
 from replog.errors import ConfigError
 from replog.sim import load_workload
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .running import Machine
 

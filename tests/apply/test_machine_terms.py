@@ -15,7 +15,7 @@ from replog.apply.sessions import SessionOptions
 from replog.errors import StorageError
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from tests.node.machines import Ledger
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.apply.applier import Applier
 from replog.apply.records import Safe
 from replog.paxos.ballot import Slot
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .running import Run
 

@@ -20,8 +20,8 @@ from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State, StateMachine, StateView
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .running import Machine
 

@@ -22,8 +22,8 @@ from replog.apply.submissions import Commands, OpenSession, Submission
 from replog.errors import Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import SubmissionRefused, Submit, admit
 
 from .running import KEY, Machine, Run

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from replog.apply.state_access import Reader, Rows, StagedState
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Slot
-from replog.state.contract import StateStore
-from replog.state.memory import MemoryStateStore
-from replog.state.overlay import Window
 from replog.state_machine import Command, State
+from replog.storage.state.interface import StateStore
+from replog.storage.state.memory_store import MemoryStateStore
+from replog.storage.state.write_buffer import Window
 
 from .running import Run, new_store
 

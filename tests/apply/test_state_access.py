@@ -14,9 +14,9 @@ from replog.apply import state_access
 from replog.apply.fixed_stack import FRAMES
 from replog.apply.state_access import Reader, Rows
 from replog.errors import Damaged, StorageError
-from replog.state.memory import MemoryStateStore
-from replog.state.overlay import Window
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX, Command, State, StateView
+from replog.storage.state.memory_store import MemoryStateStore
+from replog.storage.state.write_buffer import Window
 
 from .running import Machine, Run, new_store
 

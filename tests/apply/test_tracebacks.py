@@ -17,8 +17,8 @@ from replog.apply.tracebacks import (
 )
 from replog.node.queries import answer_query
 from replog.paxos.ballot import Slot
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State
+from replog.storage.state.memory_store import MemoryStateStore
 from tests.node.test_queries import Careless
 
 from .running import Apply, Machine, Run

@@ -15,9 +15,9 @@ from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.state.backup_file import BackupFacts, BackupWriter
-from replog.state.contract import GENESIS_KEY
-from replog.state.store import LmdbStateStore
+from replog.storage.state.backup_file import BackupFacts, BackupWriter
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.node.machines import Ledger
 
 CLUSTER = bytes(range(16))

@@ -21,8 +21,8 @@ from replog.directory.layout import format_directory
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
-from replog.state.store import LmdbStateStore
 from replog.state_machine import Command, State, StateMachine
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.node.machines import Ledger
 
 from .saved import CLUSTER

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from replog.errors import Damaged, Refused
-from replog.state.backup_file import BackupFile, BackupWriter
-from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import write_at
 from replog.storage.files.header import PAGE_BYTES
+from replog.storage.state.backup_file import BackupFile, BackupWriter
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .saved import lived, save
 

@@ -20,10 +20,10 @@ from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.state.backup_file import BackupFile
-from replog.state.contract import GENESIS_KEY
-from replog.state.store import LmdbStateStore
 from replog.storage.log.interface import LogStore
+from replog.storage.state.backup_file import BackupFile
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.storage.test_log_space import small_disk
 
 from .saved import CLUSTER, SECOND_MS, lived, save

@@ -13,7 +13,7 @@ from replog.backup.segment_file import SegmentWriter, chains, read_segment
 from replog.directory.layout import open_directory
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
-from replog.state.backup_file import BackupFile
+from replog.storage.state.backup_file import BackupFile
 
 from .killing import killed_at_each_step
 from .saved import lived, save

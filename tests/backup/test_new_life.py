@@ -16,8 +16,8 @@ from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import encode_value, genesis_of
-from replog.state.contract import GENESIS_KEY
-from replog.state.store import LmdbStateStore
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .saved import CLUSTER, KEY, MADE_AT_MS, Life, lived
 

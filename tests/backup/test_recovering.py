@@ -18,11 +18,11 @@ from replog.backup.taking import take_backup
 from replog.directory.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity
 from replog.errors import Refused
 from replog.local_cluster.folder import CLUSTER_ID_FILE
-from replog.state.store import LmdbStateStore
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES, decode_header
 from replog.storage.log.journal.journal_reading import read_records
 from replog.storage.log.read_only import open_pinned_log
+from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.dialing import connected_socket

@@ -16,7 +16,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, Batch, encode_value
-from replog.state.contract import MEMBERSHIP_KEY
+from replog.storage.state.interface import MEMBERSHIP_KEY
 
 from .saved import SECOND_MS, lived
 from .test_installing import BALLOT, log_of, logged

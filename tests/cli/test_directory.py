@@ -16,9 +16,9 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
-from replog.state.store import LmdbStateStore
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.space import MIB, LogLimits
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.faults.directories import ROOT, quick_path
 
 from .conftest import Replog

@@ -14,8 +14,8 @@ from replog.client.call import Call
 from replog.client.session import ClientSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State, StateMachine, StateView
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NodeMessage, Submit, admit
 
 NODE = 1

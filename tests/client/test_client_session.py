@@ -23,7 +23,7 @@ from replog.errors import (
     Unavailable,
 )
 from replog.paxos.ballot import NodeId, Slot
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NotLeader, Submit
 
 from .sessions import NODE, Bench, Recorder, commands, decoded, is_closing

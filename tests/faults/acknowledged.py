@@ -16,8 +16,8 @@ from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
-from replog.state.store import LmdbStateStore
 from replog.storage.log.space import MIB, LogLimits
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 NODE = NodeId(1)
 CLUSTER = b"cluster of tests"

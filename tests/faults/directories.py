@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from replog.directory.layout import ORIGIN_FILE, STATE_FOLDER, format_directory
-from replog.state.store import LmdbStateStore
 from replog.storage.log.space import MIB
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .acknowledged import CLUSTER, MEMBERSHIP, NODE
 

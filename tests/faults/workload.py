@@ -18,9 +18,9 @@ from replog.directory.layout import STATE_FOLDER, DataDirectory, open_directory
 from replog.errors import ReplogError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
-from replog.state.store import LmdbStateStore
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.space import MIB, LogLimits
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .acknowledged import (
     CHOSEN_LAG,

@@ -12,7 +12,7 @@ import trio
 
 import replog
 from replog.local_cluster import LocalCluster, local_cluster
-from replog.state.store import LmdbStateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .test_directory import run
 

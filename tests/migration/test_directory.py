@@ -22,9 +22,9 @@ from replog.directory.migration import is_first_release
 from replog.directory.rejoining import RejoiningDirectory
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
 from replog.node.exposure import check_exposure
-from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
-from replog.state.store import LmdbStateStore
 from replog.storage.log.space import MIB, LogLimits
+from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.faults.directories import ROOT, adopt
 from tests.storage.power_cut import PowerCut
 from tests.storage.test_old_formats import contents

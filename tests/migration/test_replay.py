@@ -14,8 +14,8 @@ from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.state.contract import FIRST_RELEASE_KEY, REPLAYING
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
+from replog.storage.state.memory_store import MemoryStateStore
 from shop_sm import Shop
 
 from .tally import Tally

@@ -26,8 +26,8 @@ from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports
 from replog.sim.disk import SimLogStore
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateMachine
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.tls import TLS_OFF, TlsOptions
 
 from .machines import Ledger

@@ -21,8 +21,8 @@ from replog.errors import StorageError, Unavailable
 from replog.node.server import Node
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import Command, State, StateView
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Follow, Ping, Query, StatusRequest, Submit
 from replog.wire.codec import Hello, Kind, encode_frame
 

@@ -21,9 +21,9 @@ from replog.node.queries import answer_query
 from replog.node.shares import Kept
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
-from replog.state.memory import MemoryStateStore
-from replog.state.overlay import Window
 from replog.state_machine import StateView
+from replog.storage.state.memory_store import MemoryStateStore
+from replog.storage.state.write_buffer import Window
 from replog.wire.client_messages import NodeMessage, NotLeader, Pong, Query, QueryAnswers, QueryRefused, Submit
 from replog.wire.codec import Kind, encode_frame
 from replog.wire.link import Link

@@ -44,8 +44,8 @@ from replog.paxos.messages import (
 )
 from replog.paxos.replica import Replica
 from replog.paxos.values import NO_OP
-from replog.state.contract import GENESIS_KEY
 from replog.state_machine import Command, State, StateView
+from replog.storage.state.interface import GENESIS_KEY
 from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ChangeMembersRequest,

@@ -8,7 +8,7 @@ from replog.node.state_askers import Asked, SendPiece
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import SendChunk
 from replog.paxos.messages import SnapshotChunk
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import FetchState, StatePiece
 
 from .drivers import Drivers, NearLink

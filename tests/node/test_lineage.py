@@ -20,9 +20,9 @@ from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.membership import Membership
-from replog.state.contract import GENESIS_KEY
-from replog.state.memory import MemoryStateStore
-from replog.state.store import LmdbStateStore
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
 
 from .machines import Ledger

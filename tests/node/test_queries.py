@@ -9,8 +9,8 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.node.queries import answer_query
-from replog.state.memory import MemoryStateStore
 from replog.state_machine import StateView
+from replog.storage.state.memory_store import MemoryStateStore
 from tests.apply.running import Machine
 
 

@@ -8,8 +8,8 @@ from replog.errors import StorageFull
 from replog.node.events import PeerMessages, StateJobDone
 from replog.node.jobs import Flush
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
-from replog.state.contract import BARE_KEY
-from replog.state.memory import MemorySnapshot
+from replog.storage.state.interface import BARE_KEY
+from replog.storage.state.memory_store import MemorySnapshot
 from replog.wire.client_messages import ChangeMembersRequest, FetchState, StatePiece
 
 from .drivers import STEP_S, Drivers

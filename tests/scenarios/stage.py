@@ -33,7 +33,7 @@ from replog.sim.host import Host, address_of
 from replog.sim.log_disk import SimDisk
 from replog.sim.network import Network, Weather
 from replog.sim.world import World
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 
 from .client import StageClient

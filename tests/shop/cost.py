@@ -37,10 +37,10 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import encode_value
-from replog.state.contract import StateStore
-from replog.state.memory import MemoryStateStore
-from replog.state.store import LmdbStateStore
 from replog.storage.log.interface import LogStore
+from replog.storage.state.interface import StateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from shop_sm import Shop, ShopClient
 from shop_sm.commands import AdjustStock, Command, PlaceOrder, PutProduct, RegisterCustomer, Wanted, encode_command
 from shop_sm.queries import OrderQuery, ProductQuery, Query, encode_query
@@ -253,7 +253,7 @@ def measure_directory(folder: Path, products: int, stored_orders: int, measured:
 
 def live_bytes(state_path: Path) -> int:
     """Pages in use; asked of another process, because LMDB opens a file once in one."""
-    command = "import sys; from pathlib import Path; from replog.state.report import look_at_state as look; "
+    command = "import sys; from pathlib import Path; from replog.storage.state.read_only import look_at_state as look; "
     command += "print(look(Path(sys.argv[1])).live_bytes)"
     return int(subprocess.run([sys.executable, "-c", command, state_path], check=True, capture_output=True).stdout)
 

@@ -12,7 +12,7 @@ from replog.apply.submissions import Commands, OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import encode_value
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 from shop_sm import Shop
 from shop_sm.answers import Answer, ProductAnswer, Totals, decode_answer
 from shop_sm.commands import AdjustStock, Command, PutProduct, RegisterCustomer, encode_command

@@ -35,7 +35,7 @@ from replog.sim.disk import SimLogStore
 from replog.sim.history import ATTEMPTS_PER_S_MAX, LATE_S_MAX, Acknowledged, Answered, History, judge
 from replog.sim.read_checks import ReadChecker
 from replog.sim.workload import RegisterWorkload
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 N1, N2, N3 = (NodeId(n) for n in (1, 2, 3))
 THREE = Membership(1, (N1, N2, N3))

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Protocol
 
 from replog.paxos.ballot import Slot
-from replog.state.contract import StateSnapshot, StateStore
-from replog.state.memory import MemoryStateStore
-from replog.state.store import LmdbStateStore
+from replog.storage.state.interface import StateSnapshot, StateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 STEP_BYTES = 2**20
 """A small step, so that tests see the map grow."""

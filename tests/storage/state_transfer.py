@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from replog.paxos.ballot import Slot
-from replog.state.store import LmdbStateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .state_cases import chunks
 

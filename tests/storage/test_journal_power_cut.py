@@ -13,11 +13,11 @@ import pytest
 from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import ReplogError
 from replog.paxos.ballot import Ballot, NodeId
-from replog.state.store import LmdbStateStore
 from replog.storage.log.journal import format
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.space import MIB
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES, Acknowledged, check_log, check_state
 from tests.faults.directories import adopt, unpack
 

@@ -21,11 +21,11 @@ import lmdb
 import pytest
 
 from replog.errors import Damaged
-from replog.state.environment import STATE_LAYOUT
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.meta_pages import Read, read_roots
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages, check_roots, records_from
 from replog.storage.log.environment import LOG_LAYOUT
+from replog.storage.state.environment import STATE_LAYOUT
 
 PAGE_BYTES = min(mmap.PAGESIZE, 32_768)
 MAP_BYTES = 2**32

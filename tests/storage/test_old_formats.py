@@ -20,12 +20,12 @@ from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, ope
 from replog.errors import StorageError
 from replog.paxos.ballot import Ballot, NodeId
 from replog.paxos.recovered_state import Recovered
-from replog.state.report import look_at_state, verify_state
-from replog.state.store import LmdbStateStore
 from replog.storage.log.journal import format
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal
 from replog.storage.log.space import MIB, LogLimits
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import look_at_state, verify_state
 from tests.faults.directories import adopt, unpack
 
 ARCHIVE = Path(__file__).parent / "old_directory.tar.xz"

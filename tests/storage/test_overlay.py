@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.state.overlay import Emptied, Generation
+from replog.storage.state.write_buffer import Emptied, Generation
 
 
 class Key(bytes):

@@ -13,7 +13,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.sim.disk import SimLogStore
-from replog.state.store import LmdbStateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 N1 = NodeId(1)
 MEMBERS = Membership(1, (N1, NodeId(2), NodeId(3)))

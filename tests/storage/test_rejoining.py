@@ -19,8 +19,8 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP
-from replog.state.contract import BARE_KEY
-from replog.state.store import LmdbStateStore
+from replog.storage.state.interface import BARE_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 N3, N4 = NodeId(3), NodeId(4)
 FOUNDERS = Membership(1, (NodeId(1), NodeId(2), N3))

@@ -16,16 +16,16 @@ from pathlib import Path
 
 import pytest
 
-import replog.state.receiving
+import replog.storage.state.snapshot_receiver
 from replog.directory.known_peers import KnownPeers
 from replog.directory.layout import STATE_FOLDER, format_directory, open_directory
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import Recovered
-from replog.state.store import LmdbStateStore
 from replog.storage.files.atomic import sync_folder
 from replog.storage.lmdb.environment import make_environment
 from replog.storage.lmdb.page_cache import FOLIO_BYTES_MAX, settle
+from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, Acknowledged, check_log
 from tests.faults.directories import formatted
 
@@ -118,7 +118,7 @@ def test_a_transfer_goes_on_from_what_is_durable(
     disk: PowerCut, quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A half-received state that a new process finds is as much of it after a power cut."""
-    monkeypatch.setattr(replog.state.receiving, "COMMIT_BYTES", 20_000)
+    monkeypatch.setattr(replog.storage.state.snapshot_receiver, "COMMIT_BYTES", 20_000)
     source = LmdbStateStore.open(quick_path / "source", map_step_bytes=STEP_BYTES)
     fill(source, 4_000, 7, value_bytes=1000)
     snapshot = source.open_snapshot()

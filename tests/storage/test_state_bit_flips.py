@@ -14,12 +14,12 @@ import pytest
 
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Slot
-from replog.state.environment import POSITION_KEY, STATE_LAYOUT, decode_position
-from replog.state.report import damaged_rows, verify_state
-from replog.state.store import LmdbStateStore
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import check_pages
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
+from replog.storage.state.environment import POSITION_KEY, STATE_LAYOUT, decode_position
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import damaged_rows, verify_state
 
 from .state_cases import STEP_BYTES, Contents, contents, flush
 from .test_log_bit_flips import PAGE_BYTES, Flipped, places_in

@@ -10,8 +10,8 @@ import pytest
 
 from replog.errors import Damaged
 from replog.paxos.ballot import Slot
-from replog.state.contract import StateStore
-from replog.state.memory import MemoryStateStore
+from replog.storage.state.interface import StateStore
+from replog.storage.state.memory_store import MemoryStateStore
 
 from .state_cases import DISKS, Disk, chunks, contents, fill, flush, transfer
 

@@ -21,7 +21,7 @@ from hypothesis.stateful import (
 )
 
 from replog.paxos.ballot import Slot
-from replog.state.contract import StateSnapshot
+from replog.storage.state.interface import StateSnapshot
 
 from .state_cases import DISKS, chunks, contents
 

@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import StorageFull
 from replog.paxos.ballot import Slot
-from replog.state.store import LmdbStateStore
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .test_log_space import small_disk
 

@@ -10,8 +10,8 @@ import lmdb
 from replog.paxos.ballot import Slot
 
 from .environment import StateEnvironment, put_position
-from .overlay import Changes, Row
 from .rows import SUM_BYTES, seal_all
+from .write_buffer import Changes, Row
 
 _SORT_RUN: Final = 4096
 """Keys sorted, and put, at a time: sorting holds the interpreter, and the event loop must not wait for it."""

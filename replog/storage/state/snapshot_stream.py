@@ -35,8 +35,8 @@ from replog.errors import Damaged, ReplogError, StorageError
 from replog.paxos.ballot import Slot
 
 from .environment import POSITION_KEY, decode_position
-from .overlay import Row
 from .rows import RECORDS, TREE_NAMES, first_damaged, seal
+from .write_buffer import Row
 
 STREAM_VERSION: Final = 3
 FRAME_BYTES: Final = 256 * 1024

@@ -15,7 +15,7 @@ import msgspec
 from replog.errors import Damaged
 from replog.paxos.ballot import BEFORE_LOG, Slot
 
-from .overlay import NO_CHANGES, Changes, Window
+from .write_buffer import NO_CHANGES, Changes, Window
 
 Pairs = dict[bytes, bytes]
 

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from replog.errors import Damaged
 from replog.paxos.ballot import Slot
 
-from .overlay import NO_CHANGES, Changes, Window
+from .write_buffer import NO_CHANGES, Changes, Window
 
 BARE_KEY: Final = b"bare"
 """Of a record that is there if a node keeps no state: what rows there are mean nothing."""

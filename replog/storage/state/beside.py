@@ -18,11 +18,11 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership
 from replog.storage.lmdb.read_only import pinned_records, pinned_rows
 
-from .contract import GENESIS_KEY, MEMBERSHIP_KEY
 from .environment import STATE_LAYOUT
+from .errors import StateFile, UnknownFormat, rebuild, unknown_format
+from .interface import GENESIS_KEY, MEMBERSHIP_KEY
 from .rows import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
-from .snapshot import LmdbStateSnapshot
-from .trouble import StateFile, UnknownFormat, rebuild, unknown_format
+from .snapshot_stream import LmdbStateSnapshot
 
 
 class _Pinned(StateFile):

@@ -15,7 +15,7 @@ from typing import Final
 
 from crc32c import crc32c
 
-from .overlay import Row
+from .write_buffer import Row
 
 DATA, RECORDS = 0, 1
 TREE_NAMES: Final = (b"data", b"records")

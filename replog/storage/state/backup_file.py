@@ -22,10 +22,10 @@ from replog.paxos.ballot import Slot
 from replog.storage.files.atomic import sync_folder, write_at
 from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, read_page
 
-from .contract import StateStore
-from .overlay import Row
+from .interface import StateStore
 from .rows import RECORDS, SUM_BYTES, is_sound
-from .snapshot import FRAME_BYTES, HEADER, STREAM_VERSION, Body, End, Rows, decode_frame
+from .snapshot_stream import FRAME_BYTES, HEADER, STREAM_VERSION, Body, End, Rows, decode_frame
+from .write_buffer import Row
 
 _KIND: Final = "backup"
 BACKUP_BEGINNING: Final = beginning_of(_KIND)

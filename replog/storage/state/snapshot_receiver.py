@@ -23,7 +23,7 @@ from replog.storage.lmdb.page_cache import settle
 
 from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_folder
 from .rows import first_damaged
-from .snapshot import STREAM_VERSION, Begin, Body, End, Rows, decode_frame
+from .snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame
 
 COMMIT_BYTES: Final = 4 * 2**20
 """Rows are written when this much of them has arrived: the memory a transfer takes, and what a crash repeats."""

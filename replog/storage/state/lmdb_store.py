@@ -35,10 +35,10 @@ from replog.storage.lmdb.page_cache import settle
 
 from .changes import write_changes
 from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, remove_folder
-from .overlay import NO_CHANGES, Changes, Generation, Row, Window, lay_over, scan_by_windows
-from .receiving import ReceivedSnapshot
 from .rows import DATA, RECORDS
-from .snapshot import LmdbStateSnapshot, bare_stream
+from .snapshot_receiver import ReceivedSnapshot
+from .snapshot_stream import LmdbStateSnapshot, bare_stream
+from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, lay_over, scan_by_windows
 
 _MIB: Final = 2**20
 _SNAPSHOT_HEADROOM_BYTES: Final = 4 * 1024 * _MIB

@@ -42,10 +42,10 @@ from replog.storage.lmdb.environment import (
 )
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
-from .overlay import Row
+from .errors import StateFile, UnknownFormat, rebuild
 from .rows import ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, is_sound
 from .space import StateSpace
-from .trouble import StateFile, UnknownFormat, rebuild
+from .write_buffer import Row
 
 INCOMING_FOLDER: Final = "incoming"
 FRESH_FOLDER: Final = "fresh"

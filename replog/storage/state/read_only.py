@@ -13,10 +13,10 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.lmdb.meta_pages import UnfinishedCommit
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
-from .contract import BARE_KEY
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
+from .errors import UnknownFormat, describe_damaged, rebuild, unknown_format
+from .interface import BARE_KEY
 from .rows import RECORDS, is_sound
-from .trouble import UnknownFormat, describe_damaged, rebuild, unknown_format
 
 DAMAGED_ROWS_SHOWN: Final = 20
 

@@ -55,7 +55,7 @@ _HOMES = {
     "ask_transfer": "client",
     "connect": "client",
     "decode_entry": "client",
-    "format_directory": "directory.formatting",
+    "format_directory": "storage.datadir.format",
     "load_config": "config",
     "local_cluster": "local_cluster",
     "open_replica": "embedding",
@@ -81,7 +81,6 @@ if TYPE_CHECKING:
     from .config import NodeOptions as NodeOptions
     from .config import ReplicaConfig as ReplicaConfig
     from .config import load_config as load_config
-    from .directory.formatting import format_directory as format_directory
     from .embedding import EmbeddedReplica as EmbeddedReplica
     from .embedding import open_replica as open_replica
     from .embedding import run_replica as run_replica
@@ -111,6 +110,7 @@ if TYPE_CHECKING:
     from .state_machine import State as State
     from .state_machine import StateMachine as StateMachine
     from .state_machine import StateView as StateView
+    from .storage.datadir.format import format_directory as format_directory
     from .wire.client_messages import LogEntry as LogEntry
     from .wire.status import NodeStatus as NodeStatus
 

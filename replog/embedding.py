@@ -27,10 +27,6 @@ from .client.door import payload_checked
 from .client.follow import FollowedLog
 from .client.reads import query_failed
 from .client.survey import ask_part, look, report_fields
-from .directory.formatting import cluster_bytes
-from .directory.genesis import recall_genesis
-from .directory.known_peers import KnownPeers
-from .directory.layout import Identity, open_directory
 from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
 from .node.event_log import SteadyLog
 from .node.exposure import check_exposure, why_alone
@@ -45,6 +41,10 @@ from .process.fork import close_descriptor, own
 from .process.logger import Logger
 from .process.resources import lacking, small_limits
 from .state_machine import StateMachine
+from .storage.datadir.format import cluster_bytes
+from .storage.datadir.genesis import recall_genesis
+from .storage.datadir.known_peers import KnownPeers
+from .storage.datadir.layout import Identity, open_directory
 from .storage.state.environment import remove_folder
 from .storage.state.lmdb_store import LmdbStateStore
 from .wire.addresses import split_address

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import replog
-from replog.directory.layout import read_identity
+from replog.storage.datadir.layout import read_identity
 
 MEMBERS = ("n1", "n2", "n3")
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import format_directory
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
+from replog.storage.datadir.layout import format_directory
 
 from .imports import ROOT, files, imported_modules, module_of
 

@@ -11,13 +11,13 @@ import pytest
 import trio
 
 import replog
-from replog.directory.layout import DirectoryLock, format_directory
 from replog.errors import ConfigError, Unavailable
 from replog.local_cluster.duties import Duties
 from replog.local_cluster.folder import toml
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
+from replog.storage.datadir.layout import DirectoryLock, format_directory
 
 from .node.machines import Ledger
 

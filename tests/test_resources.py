@@ -16,8 +16,6 @@ import lmdb
 import pytest
 
 from replog import ReplicaConfig, open_replica
-from replog.directory.known_peers import KnownPeers
-from replog.directory.layout import format_directory, open_directory
 from replog.errors import AddressSpaceFull, Lacking, ReplogError
 from replog.node import report
 from replog.paxos.ballot import NodeId, Slot
@@ -32,6 +30,8 @@ from replog.process.resources import (
     small_limits,
     take_descriptors,
 )
+from replog.storage.datadir.known_peers import KnownPeers
+from replog.storage.datadir.layout import format_directory, open_directory
 from replog.storage.files.fail_stop import Failure
 from replog.storage.lmdb import environment
 from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment

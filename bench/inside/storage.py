@@ -22,11 +22,11 @@ import lmdb
 from crc32c import crc32c
 
 from bench.load.latencies import Latencies
-from replog.directory.layout import format_directory, open_directory
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.layout import format_directory, open_directory
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.space import LogLimits
 from replog.storage.log.writer import LogWriter

@@ -29,9 +29,9 @@ from replog.backup.segment_file import check_segment as check_segment
 from replog.client import Client, LogEntry, connect
 from replog.client.follow import through_outages
 from replog.client.one_node import ask_cluster, ask_position, note_safe
-from replog.directory.layout import DirectoryLock
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
 from replog.paxos.ballot import Slot
+from replog.storage.datadir.layout import DirectoryLock
 
 SEGMENT_BYTES: Final = 32 * 2**20
 SEGMENT_S: Final = 60.0

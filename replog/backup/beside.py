@@ -16,9 +16,9 @@ import anyio
 
 from replog.client import NodeStatus
 from replog.client.state_reader import NEWER_S, overdue
-from replog.directory.layout import STATE_FOLDER, read_identity, refuse_unformatted
 from replog.errors import Refused
 from replog.paxos.ballot import node_name
+from replog.storage.datadir.layout import STATE_FOLDER, read_identity, refuse_unformatted
 from replog.storage.state.backup_file import BackupWriter
 from replog.storage.state.beside import snapshot_beside
 from replog.storage.state.snapshot_stream import LmdbStateSnapshot

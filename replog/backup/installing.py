@@ -15,10 +15,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from replog.directory.genesis import noted_genesis
-from replog.directory.layout import open_directory, read_identity
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
+from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.layout import open_directory, read_identity
 from replog.storage.files.atomic import sync_folder
 from replog.storage.files.preallocation import is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE, put_in_place

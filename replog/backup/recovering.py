@@ -24,15 +24,15 @@ from replog.apply.records import Meta, read_meta, read_restored
 from replog.apply.replaying import Replayed, refuse_other_python, replay
 from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
+from replog.backup.salvage import Survey, Tell, survey, values_left
 from replog.backup.segment_file import chains, digests_of
-from replog.directory.founding import found_cluster
-from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
-from replog.directory.survey import Survey, Tell, survey, values_left
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.disaster_recovery import stranded
 from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, stamp_of
+from replog.storage.datadir.from_snapshot import found_cluster
+from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
 from replog.storage.files.atomic import replaceable, write_durably
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.backup_file import BackupFile

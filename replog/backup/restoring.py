@@ -17,12 +17,12 @@ from replog.apply.replaying import Replayed, refuse_other_python, replay
 from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
-from replog.directory.founding import found_cluster
-from replog.directory.layout import Identity
 from replog.errors import Refused, StorageFull
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import stamp_of
+from replog.storage.datadir.from_snapshot import found_cluster
+from replog.storage.datadir.layout import Identity
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 

@@ -17,9 +17,9 @@ from replog.paxos.ballot import NodeId, node_name
 from .host_names import unknown_hosts
 
 if TYPE_CHECKING:
-    from replog.directory.layout import Identity
     from replog.node.settings import ReplicaConfig
     from replog.paxos.membership import Membership
+    from replog.storage.datadir.layout import Identity
 
 
 def check(file: Annotated[Path, Parameter(metavar="FILE")], /, *, json: AsJson = False) -> int:
@@ -112,7 +112,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
 
 
 def _about_directory(config: ReplicaConfig) -> Iterator[str]:
-    from replog.directory.layout import IDENTITY_FILE, read_identity, refuse_unstartable
+    from replog.storage.datadir.layout import IDENTITY_FILE, read_identity, refuse_unstartable
 
     path = config.data_dir
     try:
@@ -139,7 +139,7 @@ def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
     were there, the log is asked."""
     from contextlib import suppress
 
-    from replog.directory.inspection import inspect
+    from replog.storage.datadir.inspection import inspect
 
     founders = identity.membership
     if set(config.members) != set(founders.members):
@@ -158,8 +158,8 @@ def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
-    from replog.directory.layout import read_identity
     from replog.embedding import check_certificate
+    from replog.storage.datadir.layout import read_identity
     from replog.wire.tls import credentials_of
 
     try:
@@ -185,8 +185,8 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
 
 def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
     """Warn of a pending migration, and of unprotected links that only a migrated directory may have."""
-    from replog.directory.migration import began_in_first_release, is_first_release
     from replog.node.exposure import check_exposure
+    from replog.storage.datadir.migration import began_in_first_release, is_first_release
 
     if is_first_release(config.data_dir):
         yield (
@@ -256,7 +256,7 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
 
     from replog.apply.records import settings_beside
     from replog.apply.submissions import SessionSettings
-    from replog.directory.layout import STATE_FOLDER
+    from replog.storage.datadir.layout import STATE_FOLDER
 
     with suppress(OSError, StorageError):  # a state that can't be read is told of by whoever starts from it
         in_force = settings_beside(config.data_dir / STATE_FOLDER, config.sessions)
@@ -294,7 +294,7 @@ def _own_address(config: ReplicaConfig) -> str:
 
 def _own_identity(config: ReplicaConfig) -> Identity | None:
     """Whose directory it is; None if nobody can say."""
-    from replog.directory.layout import read_identity
+    from replog.storage.datadir.layout import read_identity
 
     try:
         return read_identity(config.data_dir)
@@ -319,7 +319,7 @@ def _about_room(config: ReplicaConfig) -> Iterator[str]:
     import os
     from contextlib import suppress
 
-    from replog.directory.layout import LOG_FOLDER
+    from replog.storage.datadir.layout import LOG_FOLDER
 
     with suppress(OSError):  # a directory that can't be looked at is a problem already
         disk = os.statvfs(config.data_dir / LOG_FOLDER)

@@ -16,7 +16,7 @@ from replog.paxos.ballot import node_name
 from .log_entry import entry_fields, entry_line, members_text
 
 if TYPE_CHECKING:
-    from replog.directory.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport
+    from replog.storage.datadir.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport
 
 _MIB = 2**20
 
@@ -33,7 +33,7 @@ def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = Fa
     slots
         Which slots to list, A included and B excluded; the newest ten if left out.
     """
-    from replog.directory.inspection import inspect as look
+    from replog.storage.datadir.inspection import inspect as look
 
     report = look(directory, slots)
     if json:
@@ -53,7 +53,7 @@ def verify(directory: Path, /, *, json: AsJson = False) -> int:
     directory
         As it was given to `replog init`.
     """
-    from replog.directory.inspection import verify as check
+    from replog.storage.datadir.inspection import verify as check
 
     report = check(directory)
     if json:

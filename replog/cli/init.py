@@ -20,7 +20,7 @@ from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.wire.addresses import check_member_address
 
 if TYPE_CHECKING:
-    from replog.directory.layout import Identity
+    from replog.storage.datadir.layout import Identity
 
 
 def init(
@@ -54,9 +54,9 @@ def init(
             f"node {node_name(number)} is not among the members {_names(members)}; "
             f"add --member {node_name(number)}=host:port."
         )
-    from replog.directory.formatting import CLUSTER_BYTES, cluster_bytes
-    from replog.directory.layout import format_directory
     from replog.paxos.membership import Membership
+    from replog.storage.datadir.format import CLUSTER_BYTES, cluster_bytes
+    from replog.storage.datadir.layout import format_directory
 
     cluster_id = cluster_bytes(cluster) if cluster is not None else secrets.token_bytes(CLUSTER_BYTES)
     membership = Membership(version=1, voters=tuple(members))

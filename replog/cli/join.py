@@ -25,7 +25,7 @@ from .member_waits import ASK_S, CATCH_UP_S, Deadline, ask_members, wait_until_n
 
 if TYPE_CHECKING:
     from replog.client import Client, Members
-    from replog.directory.layout import Identity
+    from replog.storage.datadir.layout import Identity
     from replog.wire.status import NodeStatus
 
 GOES_ON = "the same command goes on where this one was."
@@ -210,8 +210,8 @@ async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
 
 def _check_replaced(members: Members, wanted: _Wanted) -> None:
     """Before anything is made: who is gone leaves no place, unless it is this directory's node that has it."""
-    from replog.directory.layout import IDENTITY_FILE, read_identity
     from replog.joining.plans import check_known
+    from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
 
     check_known(members, wanted.replaced)
     if wanted.replaced in (*members.voters, *members.learners):
@@ -227,8 +227,8 @@ def _check_replaced(members: Members, wanted: _Wanted) -> None:
 async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
     from replog.client import connect
     from replog.client.survey import look
-    from replog.directory.layout import REJOIN_FILE
     from replog.joining import rejoin_directory
+    from replog.storage.datadir.layout import REJOIN_FILE
 
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog rejoin") as client:
@@ -274,9 +274,9 @@ def _sound_member(
     nothing in it shows. Raises ``Refused`` if it is left of another cluster: its node would be refused for good.
     """
     from replog.client.survey import is_let_in
-    from replog.directory.inspection import inspect, is_sound
-    from replog.directory.layout import read_identity
     from replog.joining import check_cluster
+    from replog.storage.datadir.inspection import inspect, is_sound
+    from replog.storage.datadir.layout import read_identity
 
     identity = read_identity(directory) if is_sound(directory) else None
     if identity is None:

@@ -97,8 +97,8 @@ def _recorder(path: Path | None, bytes_max: int, *, is_with_contents: bool) -> R
 
 def _facts(settings: ReplicaConfig) -> dict[str, object]:
     """What goes on every log line: which node speaks, as far as its directory says that."""
-    from replog.directory.layout import IDENTITY_FILE, read_identity
     from replog.paxos.ballot import node_name
+    from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
 
     try:
         is_formatted = (settings.data_dir / IDENTITY_FILE).is_file()

@@ -16,10 +16,10 @@ from typing import Any
 
 import cattrs
 
-from replog.directory.formatting import path_of
 from replog.errors import ConfigError
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
+from replog.storage.datadir.format import path_of
 from replog.wire.tls import FOLDER_FILES
 
 from .checking import converter

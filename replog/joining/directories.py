@@ -4,7 +4,7 @@ A name is never used twice, so the cluster says which one is free. The directory
 told whose it is: whoever was killed between the two asks again and goes on with the same directory.
 
 A node that can't trust its log joins anew in the same way, with the state that it has: in one change its old name
-leaves and its new one comes (``directory.rejoining`` has the steps on the disk). Where too few of the other voters keep
+leaves and its new one comes (``storage.datadir.rejoin`` has the steps on the disk). Where too few of the other voters keep
 the state, the old name stays a voter until the new one takes its place: nobody answers to it any more, as if its disk
 were lost.
 
@@ -20,16 +20,16 @@ import attrs
 
 from replog.client import Client, Members
 from replog.client.members import LOST_TO_ANOTHER, members_of
-from replog.directory.genesis import note_genesis
-from replog.directory.inspection import read_genesis_of
-from replog.directory.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
-from replog.directory.rejoining import RejoiningDirectory
-from replog.directory.unused import is_unused, unmake
 from replog.errors import ChangeRefused, Refused
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.membership import Member, Membership
+from replog.storage.datadir.genesis import note_genesis
+from replog.storage.datadir.inspection import read_genesis_of
+from replog.storage.datadir.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
+from replog.storage.datadir.rejoin import RejoiningDirectory
+from replog.storage.datadir.unused import is_unused, unmake
 from replog.wire.status import NodeStatus
 
 from .plans import check_vacant, seconds_left

@@ -22,14 +22,14 @@ import anyio
 
 from replog.client import Client, ClientOptions, TlsOptions, ask_status, connect
 from replog.config import environment_variables
-from replog.directory.formatting import CLUSTER_BYTES, path_of
-from replog.directory.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from replog.errors import ReplogError, Unavailable
 from replog.joining import join_directory
 from replog.joining.plans import carry_out, promoting, removing, seconds_left, wait_until_retired
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free
+from replog.storage.datadir.format import CLUSTER_BYTES, path_of
+from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from replog.wire.addresses import PORT_MAX
 
 from .certificates import Certificates

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from replog.directory.layout import holder_of
+from replog.storage.datadir.layout import holder_of
 
 _PREFIX: Final = "replog-temporary-"
 _YOUNG_S: Final = 60.0

@@ -17,10 +17,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from replog.directory.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.ports import free_ports, held, is_free
+from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
 from replog.wire.addresses import split_address
 
 CLUSTER_ID_FILE = "cluster-id"

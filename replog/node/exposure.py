@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 
-from replog.directory.migration import began_in_first_release
 from replog.errors import ConfigError
+from replog.storage.datadir.migration import began_in_first_release
 
 from .settings import ReplicaConfig
 

@@ -17,11 +17,11 @@ from replog import Client, LocalCluster, ask_status, local_cluster
 from replog.backup.archiving import ArchiveOptions, Archiver, Segment, Standstill
 from replog.backup.restoring import Point, restore_backup
 from replog.backup.taking import take_backup
-from replog.directory.layout import format_directory
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.state_machine import Command, State, StateMachine
+from replog.storage.datadir.layout import format_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.node.machines import Ledger
 

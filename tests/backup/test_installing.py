@@ -12,14 +12,14 @@ from crc32c import crc32c
 
 from replog.apply.records import read_meta
 from replog.backup.installing import install_backup
-from replog.directory.genesis import note_genesis
-from replog.directory.layout import format_directory, open_directory
 from replog.errors import Damaged, Refused
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.genesis import note_genesis
+from replog.storage.datadir.layout import format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.interface import GENESIS_KEY

@@ -10,9 +10,9 @@ import pytest
 
 from replog.backup.restoring import restore_backup
 from replog.backup.segment_file import SegmentWriter, chains, read_segment
-from replog.directory.layout import open_directory
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
+from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile
 
 from .killing import killed_at_each_step

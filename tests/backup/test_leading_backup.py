@@ -9,10 +9,10 @@ import pytest
 from replog.apply import replaying
 from replog.apply.sessions import SessionOptions
 from replog.backup.recovering import make_plan, recover, verify_recovered
-from replog.directory.genesis import GENESIS_FILE, note_genesis
-from replog.directory.inspection import read_genesis_of
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
+from replog.storage.datadir.genesis import GENESIS_FILE, note_genesis
+from replog.storage.datadir.inspection import read_genesis_of
 from tests.node.machines import Ledger, Older
 
 from .saved import SECOND_MS, lived, save

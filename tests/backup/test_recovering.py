@@ -15,9 +15,9 @@ from replog import LocalCluster, connect, local_cluster
 from replog.apply.sessions import SessionOptions
 from replog.backup.recovering import make_plan, recover, verify_recovered
 from replog.backup.taking import take_backup
-from replog.directory.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity
 from replog.errors import Refused
 from replog.local_cluster.folder import CLUSTER_ID_FILE
+from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES, decode_header
 from replog.storage.log.journal.journal_reading import read_records

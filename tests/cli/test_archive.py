@@ -8,8 +8,8 @@ import pytest
 
 from replog.backup.segment_file import SegmentWriter
 from replog.cli.archive import _tell
-from replog.directory.layout import DirectoryLock
 from replog.paxos.ballot import Slot
+from replog.storage.datadir.layout import DirectoryLock
 
 from .conftest import Replog
 

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import format_directory, open_directory
 from replog.node.access import USUAL_RULES
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
+from replog.storage.datadir.layout import format_directory, open_directory
 from tests.backup.saved import lived
 
 from .conftest import Replog
@@ -322,6 +322,6 @@ def test_a_directory_that_may_not_be_read_is_a_problem(
 
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
-    monkeypatch.setattr("replog.directory.layout.read_identity", refuse)
+    monkeypatch.setattr("replog.storage.datadir.layout.read_identity", refuse)
     (problem,) = problems(replog, file)
     assert problem.endswith(f"identity can't be read: Permission denied; let this user read {file.parent / 'data'}.")

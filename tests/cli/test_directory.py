@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, format_directory, open_directory
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
+from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, format_directory, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -220,7 +220,7 @@ def test_verify_finds_a_state_that_the_log_no_longer_reaches(replog: Replog, dir
 
 WRITE_WITHOUT_END = """
 import os, pathlib, sys, threading
-from replog.directory.layout import open_directory
+from replog.storage.datadir.layout import open_directory
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from tests.cli.test_directory import record

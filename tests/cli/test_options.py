@@ -15,8 +15,8 @@ from replog.cli.app import _COMMANDS, _GROUPS
 from replog.cli.init import parse_members
 from replog.cli_kit import parse_endpoints
 from replog.cli_kit.options import parse_range
-from replog.directory.formatting import cluster_bytes
 from replog.errors import ConfigError
+from replog.storage.datadir.format import cluster_bytes
 from shop_sm.cli.app import GROUPS as SHOP_GROUPS
 from shop_sm.cli.app import WORDS as SHOP_WORDS
 from tests.imports import files

@@ -22,11 +22,11 @@ from structlog.testing import capture_logs
 
 from replog.cli.serve import run_until_signal
 from replog.config import ReplicaConfig
-from replog.directory.layout import format_directory
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
 from replog.sim.record_replay import replay_record
+from replog.storage.datadir.layout import format_directory
 from shop_sm import Shop
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]

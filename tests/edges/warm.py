@@ -21,7 +21,7 @@ from types import TracebackType
 
 IMPORTED = (
     *("anyio._backends._trio", "cattrs", "lmdb", "rich.markdown", "rich.table", "structlog", "trio"),
-    *("bench", "replog.cli.app", "replog.client", "replog.directory.layout", "shop_sm.cli", "shop_sm.client"),
+    *("bench", "replog.cli.app", "replog.client", "replog.storage.datadir.layout", "shop_sm.cli", "shop_sm.client"),
 )
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import attrs
 from crc32c import crc32c
 
-from replog.directory.layout import STATE_FOLDER, open_directory
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.datadir.layout import STATE_FOLDER, open_directory
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
 

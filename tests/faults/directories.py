@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import ORIGIN_FILE, STATE_FOLDER, format_directory
+from replog.storage.datadir.layout import ORIGIN_FILE, STATE_FOLDER, format_directory
 from replog.storage.log.space import MIB
 from replog.storage.state.lmdb_store import LmdbStateStore
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import open_directory
 from replog.errors import StorageError
+from replog.storage.datadir.layout import open_directory
 from replog.storage.log.journal.file import JOURNAL_FILE
 
 from .acknowledged import Acknowledged, check_log, check_state

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import replog.storage.log.environment
 import replog.storage.log.journal.format
-from replog.directory.layout import STATE_FOLDER, DataDirectory, open_directory
 from replog.errors import ReplogError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
+from replog.storage.datadir.layout import STATE_FOLDER, DataDirectory, open_directory
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore

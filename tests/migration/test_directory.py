@@ -15,13 +15,13 @@ import pytest
 
 from replog import ReplicaConfig
 from replog.apply.applier import Applier
-from replog.directory.formatting import format_directory
-from replog.directory.inspection import inspect, verify
-from replog.directory.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
-from replog.directory.migration import is_first_release
-from replog.directory.rejoining import RejoiningDirectory
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
 from replog.node.exposure import check_exposure
+from replog.storage.datadir.format import format_directory
+from replog.storage.datadir.inspection import inspect, verify
+from replog.storage.datadir.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
+from replog.storage.datadir.migration import is_first_release
+from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
 from replog.storage.state.lmdb_store import LmdbStateStore

@@ -135,7 +135,7 @@ MUTANTS = (
     ),
     _mutant(
         "the file of identity does not follow",
-        "directory/layout.py",
+        "storage/datadir/layout.py",
         "        if is_of_format_before((path / IDENTITY_FILE).read_bytes()):\n",
         "        if False:\n",
     ),

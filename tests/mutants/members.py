@@ -189,14 +189,14 @@ MUTANTS = (
         0,
         (
             Change(
-                "directory/rejoining.py",
+                "storage/datadir/rejoin.py",
                 "            if log_path.exists():\n                shutil.rmtree(log_path)\n"
                 "            log_path.mkdir(mode=0o700)\n            create_log(log_path, identity)\n",
                 "            with open_environment(log_path, 2**24) as env, env.begin(write=True) as transaction:\n"
                 '                transaction.put(b"identity", encode_identity(identity))\n',
             ),
             Change(
-                "directory/rejoining.py",
+                "storage/datadir/rejoin.py",
                 "from ..disk.durable_files import sync_folder, write_durably\n",
                 "from ..disk.durable_files import sync_folder, write_durably\n"
                 "from ..disk.environment import open_environment\n",
@@ -207,7 +207,7 @@ MUTANTS = (
     Mutant(
         "a node starts from a directory that is becoming another's",
         0,
-        (Change("directory/layout.py", "        _refuse_unfinished(path)\n", ""),),
+        (Change("storage/datadir/layout.py", "        _refuse_unfinished(path)\n", ""),),
         tests=("tests/storage/test_rejoining.py",),
     ),
     Mutant(

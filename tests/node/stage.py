@@ -17,7 +17,6 @@ import trio
 from replog.apply.sessions import SessionOptions
 from replog.client import Client, connect
 from replog.config import NodeOptions, ReplicaConfig
-from replog.directory.known_peers import KnownPeers
 from replog.errors import MemberRemoved
 from replog.node.links import TransportOptions
 from replog.node.server import Node
@@ -27,6 +26,7 @@ from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports
 from replog.sim.disk import SimLogStore
 from replog.state_machine import StateMachine
+from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.tls import TLS_OFF, TlsOptions
 

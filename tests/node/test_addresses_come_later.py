@@ -6,12 +6,12 @@ from pathlib import Path
 
 import replog
 from replog.config import ReplicaConfig
-from replog.directory.inspection import inspect
-from replog.directory.layout import format_directory
 from replog.embedding import EmbeddedReplica
 from replog.node.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
+from replog.storage.datadir.inspection import inspect
+from replog.storage.datadir.layout import format_directory
 from tests.faults.directories import adopt, unpack
 
 from .machines import Ledger

@@ -22,7 +22,6 @@ import replog
 from replog import blocking
 from replog.client import Receipt
 from replog.config import ReplicaConfig
-from replog.directory.layout import format_directory
 from replog.errors import CommandFailed, ConfigError, Lacking, MemberRemoved, Refused, StorageError, Unavailable
 from replog.node.recording import Recorder
 from replog.node.state_jobs import StateJobs
@@ -30,6 +29,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.record_replay import replay_record
 from replog.state_machine import Command, State
+from replog.storage.datadir.layout import format_directory
 
 from .machines import Ledger
 from .stage import CLUSTER, DEADLINE_S, eventually, stage
@@ -358,7 +358,9 @@ async def test_a_directory_belongs_to_one_process(tmp_path: Path, unused_ports: 
     async with replog.open_replica(config, Ledger()) as replica:
         with pytest.raises(Refused):
             await opened(elsewhere)
-        program = "import sys; from replog.directory.layout import open_directory as o; from pathlib import Path as P; "
+        program = (
+            "import sys; from replog.storage.datadir.layout import open_directory as o; from pathlib import Path as P; "
+        )
         done = await trio.run_process(
             [sys.executable, "-c", program + "o(P(sys.argv[1]))", str(config.data_dir)],
             check=False,

@@ -13,12 +13,12 @@ import trio
 
 from replog import open_replica
 from replog.config import ReplicaConfig
-from replog.directory.layout import DirectoryLock, format_directory, holder_of
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
 from replog.state_machine import Command, State, StateMachine, StateView
+from replog.storage.datadir.layout import DirectoryLock, format_directory, holder_of
 
 from .machines import Ledger
 from .stage import DEADLINE_S
@@ -150,7 +150,7 @@ def test_a_child_that_stays_holds_neither_lock_nor_port(place: tuple[str, int], 
 def test_who_really_holds_the_lock_is_named(tmp_path: Path) -> None:
     """A process that inherited it outlives the one that took it: both are told, and which of them is gone."""
     code = (
-        "import subprocess, sys; from pathlib import Path; from replog.directory.layout import DirectoryLock\n"
+        "import subprocess, sys; from pathlib import Path; from replog.storage.datadir.layout import DirectoryLock\n"
         "lock = DirectoryLock(Path(sys.argv[1]))\n"
         "print(subprocess.Popen(['sleep', '60'], pass_fds=[lock._descriptor], stdout=subprocess.DEVNULL).pid)"
     )

@@ -13,13 +13,13 @@ from structlog.testing import capture_logs
 import replog
 from replog.apply.applier import Applier
 from replog.cli.join import rejoin
-from replog.directory.genesis import recall_genesis
-from replog.directory.layout import REJOIN_FILE, format_directory, open_directory
 from replog.errors import Refused
 from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.membership import Membership
+from replog.storage.datadir.genesis import recall_genesis
+from replog.storage.datadir.layout import REJOIN_FILE, format_directory, open_directory
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.memory_store import MemoryStateStore

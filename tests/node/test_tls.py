@@ -21,12 +21,12 @@ from replog.client import connect
 from replog.client.one_node import ask_cluster
 from replog.client.survey import ask_part, survey
 from replog.config import ReplicaConfig
-from replog.directory.formatting import format_directory
 from replog.embedding import _ask_all, run_replica
 from replog.errors import ConfigError, Refused, Unavailable
 from replog.joining.authority import Authority
 from replog.node.access import Role
 from replog.node.trust import TLS_ONLY
+from replog.storage.datadir.format import format_directory
 from replog.wire.asking import ask
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame

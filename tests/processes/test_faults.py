@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
-from replog.directory.layout import format_directory
 from replog.errors import Unavailable
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
+from replog.storage.datadir.layout import format_directory
 from replog.wire.client_messages import NodeMessage, Query, QueryAnswers
 from replog.wire.codec import Kind, decode_payload, encode_frame
 from replog.wire.dialing import dial

@@ -13,10 +13,10 @@ import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
-from replog.directory.layout import IDENTITY_FILE
 from replog.errors import ChangeRefused
 from replog.joining.plans import adding, carry_out, removing
 from replog.ports import free_ports
+from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
 from tests.cli.conftest import Done, Replog
 from tests.cli.conftest import replog as replog

@@ -12,10 +12,10 @@ import trio
 from replog import LocalCluster, connect, local_cluster
 from replog.backup.recovering import make_plan
 from replog.client import ask_query, ask_status
-from replog.directory.layout import ORIGIN_FILE
 from replog.errors import Refused, ReplogError, SetBack, Unavailable
 from replog.joining import rejoin_directory
 from replog.ports import held
+from replog.storage.datadir.layout import ORIGIN_FILE
 from replog.storage.log.records import PROMISE_KEY
 from replog.wire.addresses import split_address
 from tests.storage.test_log_damage import flip, tamper

@@ -13,9 +13,9 @@ import trio
 from replog import LocalCluster, local_cluster
 from replog.client.cluster_report import ClusterReport
 from replog.client.survey import survey
-from replog.directory.layout import format_directory, read_identity
 from replog.paxos.ballot import NodeId, parse_node
 from replog.ports import free_ports
+from replog.storage.datadir.layout import format_directory, read_identity
 
 from .load import DEADLINE_S, MACHINE
 from .slow_names import DOMAIN, SLOW_S

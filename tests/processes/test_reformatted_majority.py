@@ -12,8 +12,8 @@ import trio
 from replog import LocalCluster, local_cluster
 from replog.cli.status import exit_code
 from replog.client.survey import look, survey
-from replog.directory.inspection import is_sound
-from replog.directory.layout import format_directory, read_identity
+from replog.storage.datadir.inspection import is_sound
+from replog.storage.datadir.layout import format_directory, read_identity
 from replog.wire.status import NodeStatus
 
 from .load import DEADLINE_S, MACHINE, load

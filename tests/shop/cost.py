@@ -30,13 +30,13 @@ from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession
 from replog.config import NodeOptions
-from replog.directory.layout import DataDirectory, format_directory, open_directory
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import encode_value
+from replog.storage.datadir.layout import DataDirectory, format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.storage.state.lmdb_store import LmdbStateStore

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from replog.directory.inspection import inspect, verify
-from replog.directory.layout import LOG_FOLDER
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
+from replog.storage.datadir.inspection import inspect, verify
+from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.log.journal import format
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import DataDirectory, open_directory
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.layout import DataDirectory, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.memory_store import MemoryLogStore

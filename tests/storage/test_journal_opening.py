@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 import replog.storage.log.journal.file
-from replog.directory.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.recovered_state import Recovered
+from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.journal import format
 from replog.storage.log.journal.file import JOURNAL_FILE, FileOnDisk, Journal

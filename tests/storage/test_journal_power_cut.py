@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import ReplogError
 from replog.paxos.ballot import Ballot, NodeId
+from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.read_only import open_pinned_log

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import LOG_FOLDER
 from replog.errors import Damaged
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.leaf_shapes import NODE_HEADER_BYTES, LeafShapes
 from replog.storage.lmdb.page_check import PageReport, check_pages

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import LOG_FOLDER, open_directory
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.layout import LOG_FOLDER, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import check_pages
 from replog.storage.log.environment import LOG_LAYOUT

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import DataDirectory, format_directory, open_directory
 from replog.errors import Damaged
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
@@ -21,6 +20,7 @@ from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
 from replog.sim.disk import SimLogStore
 from replog.sim.log_disk import SimDisk
+from replog.storage.datadir.layout import DataDirectory, format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.log.journal import format
 from replog.storage.log.journal.store import JournaledLogStore

@@ -17,12 +17,12 @@ import pytest
 from crc32c import crc32c
 
 import replog.storage.log.scan
-from replog.directory.layout import LOG_FOLDER, open_directory
 from replog.errors import Damaged
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.storage.datadir.layout import LOG_FOLDER, open_directory
 from replog.storage.lmdb.environment import open_environment
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.lmdb_store import LmdbLogStore

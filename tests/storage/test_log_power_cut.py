@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.directory.layout import format_directory, open_directory
 from replog.errors import Refused, ReplogError, StorageError
+from replog.storage.datadir.layout import format_directory, open_directory
 from tests.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE, Acknowledged, check_log, check_state
 from tests.faults.directories import adopt
 

@@ -20,9 +20,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from replog.directory.layout import IDENTITY_FILE, LOCK_FILE, LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.errors import Damaged, Lacking, Refused, ReplogError, StorageError
 from replog.paxos.effects import LogWrite
+from replog.storage.datadir.layout import (
+    IDENTITY_FILE,
+    LOCK_FILE,
+    LOG_FOLDER,
+    ORIGIN_FILE,
+    format_directory,
+    open_directory,
+)
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from tests.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, ballot_of, record_of
@@ -30,7 +37,7 @@ from tests.faults.directories import ROOT, adopt
 
 HOLD = """
 import pathlib, sys
-from replog.directory.layout import open_directory
+from replog.storage.datadir.layout import open_directory
 held = open_directory(pathlib.Path(sys.argv[1]))
 print("held", flush=True)
 sys.stdin.read()
@@ -38,7 +45,7 @@ sys.stdin.read()
 
 KILLED = """
 import os, pathlib, signal, sys
-from replog.directory.layout import open_directory
+from replog.storage.datadir.layout import open_directory
 from replog.storage.log.space import LogLimits
 from replog.paxos.effects import LogWrite
 from tests.faults.acknowledged import ballot_of

@@ -22,13 +22,13 @@ import pytest
 from crc32c import crc32c
 
 from replog.cli_kit.running import next_step
-from replog.directory.founding import found_cluster
-from replog.directory.layout import LOG_FOLDER, format_directory, open_directory
 from replog.errors import Lacking, Refused, StorageFull
 from replog.node.reconcile import reconcile
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.from_snapshot import found_cluster
+from replog.storage.datadir.layout import LOG_FOLDER, format_directory, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import PageReport, check_pages
 from replog.storage.log.environment import LOG_LAYOUT

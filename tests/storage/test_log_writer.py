@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.directory.layout import open_directory
 from replog.errors import StorageError, StorageFull
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.sim.disk import SimLogStore
+from replog.storage.datadir.layout import open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.log.journal import format
 from replog.storage.log.space import LogLimits

@@ -15,11 +15,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from replog.directory.inspection import Finding, inspect, verify
-from replog.directory.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.errors import StorageError
 from replog.paxos.ballot import Ballot, NodeId
 from replog.paxos.recovered_state import Recovered
+from replog.storage.datadir.inspection import Finding, inspect, verify
+from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal

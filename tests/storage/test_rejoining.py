@@ -9,9 +9,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from replog.directory.genesis import noted_genesis
-from replog.directory.layout import ORIGIN_FILE, STATE_FOLDER, format_directory, open_directory
-from replog.directory.rejoining import RejoiningDirectory
 from replog.errors import Refused
 from replog.node.witnesses import is_misplaced
 from replog.paxos.ballot import Ballot, NodeId, Slot
@@ -19,6 +16,9 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP
+from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.layout import ORIGIN_FILE, STATE_FOLDER, format_directory, open_directory
+from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.state.interface import BARE_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 import replog.storage.state.snapshot_receiver
-from replog.directory.known_peers import KnownPeers
-from replog.directory.layout import STATE_FOLDER, format_directory, open_directory
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import Recovered
+from replog.storage.datadir.known_peers import KnownPeers
+from replog.storage.datadir.layout import STATE_FOLDER, format_directory, open_directory
 from replog.storage.files.atomic import sync_folder
 from replog.storage.lmdb.environment import make_environment
 from replog.storage.lmdb.page_cache import FOLIO_BYTES_MAX, settle

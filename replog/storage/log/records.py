@@ -32,7 +32,7 @@ FORMAT_VERSION: Final = 5
 FORMAT_BEFORE: Final = 4
 """Knew no journal. It is read, and raised when a node starts on it."""
 FIRST_RELEASE_FORMAT: Final = 3
-"""Has the records of format 4 and an older layout of submissions. It is read, and raised by ``directory.migration``."""
+"""Has the records of format 4 and an older layout of submissions. It is read, and raised by ``storage.datadir.migration``."""
 
 IDENTITY_KEY: Final = b"identity"
 MEMBERSHIP_KEY: Final = b"membership"

@@ -52,7 +52,7 @@ FRESH_FOLDER: Final = "fresh"
 POSITION_KEY: Final = b"position"
 FORMAT: Final = 3
 _FIRST_RELEASE_STATE_FORMAT: Final = 2
-"""Has the same rows and pages, and other records of the Applier. ``directory.migration`` converts them."""
+"""Has the same rows and pages, and other records of the Applier. ``storage.datadir.migration`` converts them."""
 
 _ROWS_BYTES: Final = 256 * 1024
 """Rows that are read together end with the one that makes them so large."""

@@ -130,7 +130,7 @@ class RejoiningDirectory:
     def become(self, membership: Membership, genesis: bytes = b"") -> Identity:
         """The members know the new node: its log begins, empty, beside the state as it is.
 
-        ``membership``: the one that it is a learner of. ``genesis``: see ``directory.genesis``. Raises
+        ``membership``: the one that it is a learner of. ``genesis``: see ``storage.datadir.genesis``. Raises
         ``StorageError``.
         """
         noted = self.identity

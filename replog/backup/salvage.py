@@ -24,16 +24,15 @@ from replog.paxos.disaster_recovery import Judgement, Remains, has_quorum, judge
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
+from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
+from replog.storage.datadir.migration import refuse_first_release
 from replog.storage.log.interface import Identity
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.beside import read_genesis, read_members
 from replog.storage.state.interface import MEMBERSHIP_KEY
 from replog.storage.state.read_only import verify_state
-
-from .genesis import noted_genesis
-from .layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
-from .migration import refuse_first_release
 
 Tell = Callable[[str], None]
 """Hears in words what is being done."""

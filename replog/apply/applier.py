@@ -30,14 +30,12 @@ from replog.state_machine import StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
-from .command_loop import CommandLoop, Outcome, SlotRun
 from .digest import RunningDigest
+from .executor import CommandLoop, Outcome, SlotRun
 from .first_release import SWITCH_KEY, FirstReleaseReplay
 from .fixed_stack import is_raising_warnings, warnings_never_raised
 from .limits import OFFSET_BITS
-from .pace import Pace, never
-from .reading import Reading
-from .records import (
+from .metadata import (
     SESSION_PREFIX,
     Meta,
     Safe,
@@ -51,10 +49,12 @@ from .records import (
     write_meta,
     write_safe,
 )
-from .session_door import SessionDoor
+from .reading import Reading
+from .session_handler import SessionDoor
 from .sessions import SessionOptions, Sessions
 from .state_access import StagedState
 from .submissions import Commands, MalformedSubmission, SessionSettings, decode_submission
+from .time_slice import Pace, never
 from .tracebacks import TracebackLog
 
 BYTES_A_KEY = 1024

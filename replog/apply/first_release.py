@@ -27,14 +27,14 @@ from replog.errors import StorageError, error_text
 from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 
-from .command_loop import CommandLoop, SlotRun
+from .executor import CommandLoop, SlotRun
 from .first_release_layout import decode_first_release
 from .limits import FAILURE_BYTES_MAX
 from .outcomes import Replies
-from .pace import Pace
 from .sessions import Session, SessionOptions, Sessions
 from .state_access import StagedState
 from .submissions import CloseSession, Commands, SessionSettings
+from .time_slice import Pace
 
 SWITCH_KEY: Final = b"replog migration"
 """The key that makes a ``SessionSettings`` submission the switch entry. Only a leader can propose settings."""

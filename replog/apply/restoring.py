@@ -16,7 +16,7 @@ from replog.errors import Refused
 from replog.paxos.ballot import Slot
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
-from .records import (
+from .metadata import (
     Meta,
     Restored,
     read_meta,

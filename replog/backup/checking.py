@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from replog.apply.applier import Applier
-from replog.apply.records import read_meta
+from replog.apply.metadata import read_meta
 from replog.errors import Damaged
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore

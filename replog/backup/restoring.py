@@ -12,8 +12,8 @@ from typing import Any
 import attrs
 
 from replog.apply.applier import Applier
-from replog.apply.records import Meta, read_meta
-from replog.apply.replaying import Replayed, refuse_other_python, replay
+from replog.apply.metadata import Meta, read_meta
+from replog.apply.replay import Replayed, refuse_other_python, replay
 from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after

@@ -17,7 +17,7 @@ from typing import Final
 
 import anyio
 
-from replog.apply.records import META_KEY, Meta, decode_meta
+from replog.apply.metadata import META_KEY, Meta, decode_meta
 from replog.client import NodeStatus, TlsChoice
 from replog.client.one_node import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
 from replog.client.state_reader import StateReader

@@ -254,7 +254,7 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
     """Node after node, as other settings, they can't be changed: who has others is refused."""
     from contextlib import suppress
 
-    from replog.apply.records import settings_beside
+    from replog.apply.metadata import settings_beside
     from replog.apply.submissions import SessionSettings
     from replog.storage.datadir.layout import STATE_FOLDER
 

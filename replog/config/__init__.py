@@ -5,7 +5,7 @@ Never: hide a key or a cause.
 
 from __future__ import annotations
 
-from replog.apply.loading import load_state_machine as load_state_machine
+from replog.apply.loader import load_state_machine as load_state_machine
 from replog.node.settings import KIB as KIB
 from replog.node.settings import MIB as MIB
 from replog.node.settings import NodeOptions as NodeOptions

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from replog.apply.machine_terms import difference, machine_terms
+from replog.apply.compatibility import difference, machine_terms
 from replog.apply.submissions import ENVELOPE_BYTES
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage

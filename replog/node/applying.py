@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 
 from replog.apply.applier import Applier
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.replica import Replica

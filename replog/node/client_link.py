@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from replog.apply.records import Restored
+from replog.apply.metadata import Restored
 from replog.paxos.ballot import NodeId, Slot
 
 

@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any
 
 from replog.apply.applier import Applier
-from replog.apply.records import Restored
+from replog.apply.metadata import Restored
 from replog.errors import Damaged
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import Effects, NoticeKind, Refusal

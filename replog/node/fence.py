@@ -16,8 +16,8 @@ import attrs
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.command_loop import Outcome
-from replog.apply.records import Safe
+from replog.apply.executor import Outcome
+from replog.apply.metadata import Safe
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.describe import describe_message, describe_write

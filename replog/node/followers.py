@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 import attrs
 
-from replog.apply.records import Restored
+from replog.apply.metadata import Restored
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NodeMessage, NotLeader, RequestRefused

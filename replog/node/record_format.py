@@ -21,8 +21,8 @@ from typing import Any
 import crc32c
 import msgspec
 
-from replog.apply.command_loop import Outcome
-from replog.apply.records import Restored
+from replog.apply.executor import Outcome
+from replog.apply.metadata import Restored
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

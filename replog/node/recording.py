@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import attrs
 import msgspec
 
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.errors import ConfigError, error_text
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered

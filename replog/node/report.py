@@ -8,7 +8,7 @@ from typing import Any
 
 import attrs
 
-from replog.apply.records import Restored
+from replog.apply.metadata import Restored
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role

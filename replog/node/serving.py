@@ -12,8 +12,8 @@ import math
 from collections import Counter
 from collections.abc import Callable
 
+from replog.apply.metadata import Safe
 from replog.apply.outcomes import SessionGone, SubmissionRefused
-from replog.apply.records import Safe
 from replog.apply.submissions import CloseSession, Commands, Submission
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import NoHandOver, Refusal

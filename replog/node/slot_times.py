@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies
 from replog.histogram import Histogram
 from replog.paxos.ballot import NodeId, Slot, node_name

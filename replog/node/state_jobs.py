@@ -18,7 +18,7 @@ import crc32c
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.records import Safe
+from replog.apply.metadata import Safe
 from replog.apply.submissions import CloseSession
 from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.paxos.ballot import NodeId, Slot

@@ -10,7 +10,7 @@ from typing import Final
 
 import crc32c
 
-from replog.apply.records import META_KEY, Meta, encode_meta, read_membership
+from replog.apply.metadata import META_KEY, Meta, encode_meta, read_membership
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, NodeId
 from replog.paxos.membership import newest

@@ -20,7 +20,7 @@ from typing import Any, NoReturn, TypeVar, cast
 import attrs
 import msgspec
 
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
 from replog.node.events import Event, StateJobDone
 from replog.node.fence import Around, Jobs, Sight, fenced

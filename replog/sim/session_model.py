@@ -16,7 +16,7 @@ from typing import NamedTuple
 import attrs
 import msgspec
 
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, decode_submission

@@ -10,7 +10,7 @@ import importlib
 import random as random_module
 from typing import Final
 
-from replog.apply.loading import load_state_machine, users_own
+from replog.apply.loader import load_state_machine, users_own
 from replog.errors import ConfigError
 from replog.state_machine import StateMachine
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from replog.apply.applier import Applier
-from replog.apply.command_loop import Outcome
+from replog.apply.executor import Outcome
 from replog.node.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.describe import describe_notice

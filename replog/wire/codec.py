@@ -77,7 +77,7 @@ VISITOR_NAME = "replog command"
 class Hello(msgspec.Struct, array_like=True, frozen=True):
     """Who dials. ``node`` 0 is a client; a client may leave ``cluster`` empty and takes the one it meets.
 
-    ``terms``: what a node runs the log under (``apply.machine_terms``); a client has none. ``version`` is that of the
+    ``terms``: what a node runs the log under (``apply.compatibility``); a client has none. ``version`` is that of the
     members that a node follows (0: it was not said). ``remembered``: what the one that is dialled once had, as far as
     this node has heard (P9). ``sought`` is the node that this one looks for (0: it was not said). ``lineage``: of which
     cluster it is, where the id does not tell.

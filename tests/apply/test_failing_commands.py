@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import trio
 
-from replog.apply import command_loop
+from replog.apply import executor
 from replog.apply.fixed_stack import warnings_never_raised
 from replog.apply.limits import FAILURE_BYTES_MAX
 from replog.apply.outcomes import Replies
@@ -140,7 +140,7 @@ def test_a_moment_without_memory_shows_nowhere() -> None:
 
 def test_a_moment_without_memory_decides_nothing_in_a_full_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     """Answers that are told again have filled the slot; the command behind them was let in, and is run all the same."""
-    monkeypatch.setattr(command_loop, "SLOT_REPLIES_BYTES_MAX", 100)
+    monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 100)
     moments = iter([True, False])
 
     def apply(state: State, command: Command) -> bytes:
@@ -197,7 +197,7 @@ def test_a_second_try_is_held_to_the_same_rules() -> None:
 def test_a_process_without_memory_answers_nothing(monkeypatch: pytest.MonkeyPatch, tries: int) -> None:
     """Others may have what the command needs: the node ends, and no part of the slot becomes durable."""
     asked = iter([COMMAND_MEMORY_BYTES] * (tries - 1) + [2**60] * 2)  # more than any process gets
-    monkeypatch.setattr(command_loop, "has_memory", lambda _size: has_memory(next(asked)))
+    monkeypatch.setattr(executor, "has_memory", lambda _size: has_memory(next(asked)))
 
     def apply(state: State, command: Command) -> bytes:
         state.put(command.payload, b"written")
@@ -226,7 +226,7 @@ def test_what_a_failed_command_held_is_gone_with_it(monkeypatch: pytest.MonkeyPa
         hoards.append(weakref.ref(hoard))
         raise (MemoryError if command.payload == b"greedy" else ValueError)
 
-    monkeypatch.setattr("replog.apply.command_loop._has_memory", lambda: hoards[-1]() is None)
+    monkeypatch.setattr("replog.apply.executor._has_memory", lambda: hoards[-1]() is None)
     gc.disable()
     try:
         assert Run(apply)(b"greedy", b"a") == ["MemoryError: ", "ValueError: "]

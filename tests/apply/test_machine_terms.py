@@ -7,10 +7,10 @@ import types
 import attrs
 import pytest
 
-from replog.apply import machine_terms as machine_terms_module
-from replog.apply import records
+from replog.apply import compatibility as machine_terms_module
+from replog.apply import metadata
 from replog.apply.applier import Applier
-from replog.apply.machine_terms import APPLY_VERSION, difference, machine_terms, python_tag
+from replog.apply.compatibility import APPLY_VERSION, difference, machine_terms, python_tag
 from replog.apply.sessions import SessionOptions
 from replog.errors import StorageError
 from replog.paxos.ballot import Slot
@@ -49,7 +49,7 @@ def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.Monke
     applier.flush()
     applier.end_flush()
     assert Applier(Ledger(), store).applied_through == 1
-    monkeypatch.setattr(records, "APPLY_VERSION", APPLY_VERSION - 1)
+    monkeypatch.setattr(metadata, "APPLY_VERSION", APPLY_VERSION - 1)
     with pytest.raises(StorageError, match=f"has version {APPLY_VERSION} there, and {APPLY_VERSION - 1} in this"):
         Applier(Ledger(), store)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.apply.applier import Applier
-from replog.apply.records import Safe
+from replog.apply.metadata import Safe
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply import command_loop, session_door
+from replog.apply import executor, session_handler
 from replog.apply.applier import Applier
 from replog.apply.limits import (
     FAILURE_BYTES_MAX,
@@ -14,8 +14,8 @@ from replog.apply.limits import (
     REPLIES_PIECE_BYTES,
     REPLY_BYTES_MAX,
 )
+from replog.apply.metadata import write_settings
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.records import write_settings
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
@@ -146,7 +146,7 @@ def test_a_poisoned_submission_is_skipped() -> None:
 
 def test_no_two_sessions_get_one_id(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot has so many places; what finds none is not run and has to be sent again."""
-    for module in (session_door, command_loop):
+    for module in (session_handler, executor):
         monkeypatch.setattr(module, "SLOT_COMMANDS_MAX", 8)
     log = Log()
     session = log.open(MINE)
@@ -221,7 +221,7 @@ def test_nothing_unacknowledged_is_forgotten() -> None:
 
 def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whosever the commands are; the others are asked to send again, repeats too."""
-    monkeypatch.setattr(command_loop, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
+    monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
     log = Log()
     mine, theirs = log.open(MINE), log.open(THEIRS)
     many = [b"%d" % 2**20] * 4
@@ -235,7 +235,7 @@ def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_one_slot_writes_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
     """All of it is in memory until the slot is done: what has no room is sent again. How large pieces are that the
     digest takes in decides nothing here."""
-    monkeypatch.setattr(command_loop, "SLOT_WRITES_BYTES_MAX", 5 * 2**20)
+    monkeypatch.setattr(executor, "SLOT_WRITES_BYTES_MAX", 5 * 2**20)
 
     def document(state: State, command: Command) -> bytes:
         state.put(b"document", bytes(2 * 2**20))

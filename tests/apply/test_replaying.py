@@ -10,12 +10,12 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.compatibility import python_tag
 from replog.apply.interrupts import interrupts_heard_again, interrupts_heard_later
 from replog.apply.limits import OFFSET_BITS
-from replog.apply.machine_terms import python_tag
+from replog.apply.metadata import Meta, write_meta
 from replog.apply.outcomes import SessionGone
-from replog.apply.records import Meta, write_meta
-from replog.apply.replaying import refuse_other_python, replay
+from replog.apply.replay import refuse_other_python, replay
 from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission
@@ -157,7 +157,7 @@ def test_a_replay_ends_at_its_slot_or_moment(through: Slot | None, until_ms: int
 
 def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends at the first that differs; until there it flushes as memory fills."""
-    monkeypatch.setattr("replog.apply.replaying._UNFLUSHED_KEYS_MAX", 1)
+    monkeypatch.setattr("replog.apply.replay._UNFLUSHED_KEYS_MAX", 1)
     theirs = run_under(SessionOptions(), [value for _, value in three_puts()[:3]]).digest.hex()
     assert replay(run_under(SessionOptions(), []), three_puts(), digests={Slot(3): theirs}).compared_through == 3
     applier = run_under(SessionOptions(), [])

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.machine_terms import machine_terms
+from replog.apply.compatibility import machine_terms
+from replog.apply.metadata import META_KEY, decode_meta
 from replog.apply.outcomes import SessionOpened
-from replog.apply.records import META_KEY, decode_meta
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot

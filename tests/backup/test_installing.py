@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.apply.records import read_meta
+from replog.apply.metadata import read_meta
 from replog.backup.installing import install_backup
 from replog.errors import Damaged, Refused
 from replog.node.reconcile import reconcile

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.apply import replaying
+from replog.apply import replay
 from replog.apply.sessions import SessionOptions
 from replog.backup.recovering import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
@@ -81,7 +81,7 @@ def test_another_python_than_the_backups_is_refused(
 ) -> None:
     """How deep a command may recurse depends on it."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
-    monkeypatch.setattr(replaying, "python_tag", lambda: "cpython-399")
+    monkeypatch.setattr(replay, "python_tag", lambda: "cpython-399")
     with pytest.raises(Refused, match="might lead elsewhere with cpython-399"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 

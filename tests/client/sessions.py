@@ -6,8 +6,8 @@ from collections import deque
 from math import inf
 
 from replog.apply.applier import Applier
+from replog.apply.metadata import write_settings
 from replog.apply.outcomes import SubmissionRefused
-from replog.apply.records import write_settings
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.client.call import Call

@@ -9,7 +9,7 @@ import pytest
 
 from replog import StateMachine
 from replog.apply.applier import Applier
-from replog.apply.replaying import replay
+from replog.apply.replay import replay
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import OpenSession
 from replog.paxos.ballot import Slot

@@ -408,21 +408,21 @@ MUTANTS = (
         "no memory of what a session has done",
         15,
         (
-            Change("apply/session_door.py", "        if repeated > 0:\n", "        if False:\n"),
-            Change("apply/session_door.py", "[repeated:]", ""),
+            Change("apply/session_handler.py", "        if repeated > 0:\n", "        if False:\n"),
+            Change("apply/session_handler.py", "[repeated:]", ""),
         ),
     ),
     Mutant(
         "a node runs the log under today's settings of sessions",
         15,
-        (Change("apply/records.py", "    if stored is None:\n        return S", "    if True:\n        return S"),),
+        (Change("apply/metadata.py", "    if stored is None:\n        return S", "    if True:\n        return S"),),
     ),
     Mutant(
         "a retry beside its first copy is not answered",
         16,
         (
             Change(
-                "apply/session_door.py",
+                "apply/session_handler.py",
                 "                run.tell(session.key, replies, weight)\n",
                 "                pass\n",
             ),
@@ -649,7 +649,7 @@ MUTANTS = (
         24,
         (
             Change(
-                "apply/command_loop.py",
+                "apply/executor.py",
                 "        run.weight += FAILURE_BYTES_MAX\n",
                 "        run.weight += len(text)\n",
             ),
@@ -1422,7 +1422,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/command_loop.py",
+                "apply/executor.py",
                 "self._run_again != (run.slot, offset):",
                 "(self._run_again or (0,))[0] != run.slot:",
             ),

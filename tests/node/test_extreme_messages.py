@@ -15,7 +15,7 @@ import msgspec
 import pytest
 import trio
 
-from replog.apply.machine_terms import machine_terms
+from replog.apply.compatibility import machine_terms
 from replog.node.message_checks import (
     DESCRIBED_MAX,
     ROUNDS_AHEAD_MAX,

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from replog.apply.records import Restored
+from replog.apply.metadata import Restored
 from replog.node.access import Caller
 from replog.node.client_link import ClientLink, NodePosition
 from replog.node.followers import Followers

@@ -14,7 +14,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from replog.apply.machine_terms import APPLY_VERSION, machine_terms
+from replog.apply.compatibility import APPLY_VERSION, machine_terms
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog.apply.records import Safe
+from replog.apply.metadata import Safe
 from replog.client import Client, Consistency, ask_status, ask_transfer, decode_entry
 from replog.client.one_node import note_safe
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable

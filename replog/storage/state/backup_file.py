@@ -48,7 +48,7 @@ class BackupFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_compared: whether a quorum was seen to have the same digest.
     members: the voters, and where each is reached.
     release: of the program that made it.
-    terms: what the log was run under (``apply.machine_terms``).
+    terms: what the log was run under (``apply.compatibility``).
     stream_version, stream_bytes, sha256: of what follows the page.
     genesis: with which batch the cluster began, in hex; empty where a release before began it.
     """

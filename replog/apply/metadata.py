@@ -17,7 +17,7 @@ from replog.paxos.values import decode_membership, encode_value, genesis_of
 from replog.storage.state.beside import records_beside
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 
-from .machine_terms import APPLY_VERSION
+from .compatibility import APPLY_VERSION
 from .sessions import SessionOptions
 from .submissions import SessionSettings
 

@@ -14,10 +14,10 @@ import msgspec
 from replog.paxos.ballot import Slot
 from replog.storage.state.interface import StateStore
 
-from .command_loop import SlotRun
+from .executor import SlotRun
 from .limits import OFFSET_BITS, REPLIES_KEPT_BYTES_MAX, SLOT_COMMANDS_MAX
+from .metadata import Restored, are_settings_told, write_settings
 from .outcomes import SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from .records import Restored, are_settings_told, write_settings
 from .sessions import Session, Sessions
 from .submissions import CloseSession, Commands, OpenSession, SessionSettings
 

@@ -19,9 +19,9 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
 
 from .applier import Applier
-from .command_loop import Outcome
+from .compatibility import python_tag
+from .executor import Outcome
 from .interrupts import interrupts_heard_later
-from .machine_terms import python_tag
 from .outcomes import Replies
 
 _UNFLUSHED_KEYS_MAX: Final = 250_000

@@ -28,6 +28,8 @@ from .client.follow import FollowedLog
 from .client.reads import query_failed
 from .client.survey import ask_part, look, report_fields
 from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
+from .net.resolver import why_unknown
+from .net.tls.credentials import Credentials
 from .node.event_log import SteadyLog
 from .node.exposure import check_exposure, why_alone
 from .node.recording import Recorder
@@ -48,10 +50,8 @@ from .storage.datadir.layout import Identity, open_directory
 from .storage.state.environment import remove_folder
 from .storage.state.lmdb_store import LmdbStateStore
 from .wire.addresses import split_address
-from .wire.names import why_unknown
 from .wire.principal import impostor
 from .wire.status import NodeStatus
-from .wire.tls import Credentials
 
 log = Logger(__name__)
 

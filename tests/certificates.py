@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.joining.authority import Authority
-from replog.wire.tls import FOLDER_FILES
+from replog.net.tls.credentials import FOLDER_FILES
 
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 CLIENTS_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)

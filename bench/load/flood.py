@@ -18,11 +18,11 @@ import trio
 from replog.apply.outcomes import Replies, SequenceGap, SessionOpened, SubmissionRefused
 from replog.apply.submissions import Commands, OpenSession, session_key
 from replog.joining import making
+from replog.net.dial import dial
+from replog.net.link import Link
+from replog.net.tls.credentials import credentials_of
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Kind, decode_payload, encode_frame
-from replog.wire.dialing import dial
-from replog.wire.link import Link
-from replog.wire.tls import credentials_of
 
 from .put_machine import encode_put
 

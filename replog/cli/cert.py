@@ -25,7 +25,7 @@ from replog.joining.certificates import (
     holders,
     problem_of,
 )
-from replog.wire.tls import FOLDER_FILES, FOLDER_VARIABLE
+from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
 
 Days = Annotated[WholeNumber, Parameter(name="--days", help="How long it is valid.")]
 RENEW_DAYS = 14

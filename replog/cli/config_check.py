@@ -159,8 +159,8 @@ def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
 
 def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
     from replog.embedding import check_certificate
+    from replog.net.tls.credentials import credentials_of
     from replog.storage.datadir.layout import read_identity
-    from replog.wire.tls import credentials_of
 
     try:
         credentials = credentials_of(config.tls)

@@ -19,8 +19,8 @@ from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber
 from replog.cli_kit.printing import note, print_json, print_line, print_text, stdout_console, typed
 from replog.cli_kit.shown import shown
 from replog.errors import ConfigError, ReplogError
+from replog.net.tls.credentials import FOLDER_VARIABLE
 from replog.wire.addresses import PORT_MAX
-from replog.wire.tls import FOLDER_VARIABLE
 
 from .dev_tracebacks import TracebackReader
 from .machine import load_machine

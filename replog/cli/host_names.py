@@ -12,8 +12,8 @@ def unknown_hosts(addresses: Iterable[str]) -> dict[str, str]:
     """Of each address whose host has no number, as far as can be told in time: why not."""
     import trio
 
+    from replog.net.resolver import Names, UnknownHost
     from replog.wire.addresses import split_address
-    from replog.wire.names import Names, UnknownHost
 
     names = Names()
     wanted = dict.fromkeys(addresses)

@@ -320,7 +320,7 @@ async def _answers(joined: _Joined, deadline: Deadline) -> bool:
 
 def _is_encrypted() -> bool:
     """Whether the cluster is spoken to over TLS, so that a node has to prove its name."""
-    from replog.wire.tls import credentials_of
+    from replog.net.tls.credentials import credentials_of
 
     return credentials_of(None) is not None
 
@@ -334,7 +334,7 @@ def _say_how_to_start(joined: _Joined, directory: Path) -> None:
     """A file that can be copied; of the settings it lacks only the state machine, which the cluster does not know."""
     from json import dumps
 
-    from replog.wire.tls import FOLDER_FILES
+    from replog.net.tls.credentials import FOLDER_FILES
 
     from .member import role_of
 

@@ -107,7 +107,7 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
     """
     import trio
 
-    from replog.wire.asking import ask
+    from replog.net.rpc import ask
     from replog.wire.client_messages import NotLeader, TransferAnswer, TransferRequest
 
     name, address = leader.node, leader.address

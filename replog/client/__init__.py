@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from replog.net.tls.credentials import TlsChoice as TlsChoice
+from replog.net.tls.credentials import TlsOptions as TlsOptions
 from replog.wire.client_messages import LogEntry as LogEntry
 from replog.wire.status import NodeStatus as NodeStatus
-from replog.wire.tls import TlsChoice as TlsChoice
-from replog.wire.tls import TlsOptions as TlsOptions
 
 from .call import Receipt as Receipt
 from .call import Timing as Timing

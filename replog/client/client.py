@@ -17,10 +17,10 @@ from typing import Literal, TypeVar
 import anyio
 
 from replog.errors import ClusterReplaced, Refused, Unavailable, leaves
+from replog.net.dial import Dial, dial
+from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import ChangeMembersAnswer, Status, TransferAnswer, TransferRequest
-from replog.wire.dialing import Dial, dial
 from replog.wire.status import NodeStatus
-from replog.wire.tls import TlsChoice, credentials_of
 
 from .backoff import Backoff
 from .call import Receipt

@@ -9,9 +9,9 @@ from __future__ import annotations
 import enum
 import random as random_module
 
+from replog.net.link import HANGS, Flow
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
-from replog.wire.link import HANGS, Flow
 
 from .backoff import Backoff
 from .endpoints import Endpoints

@@ -17,6 +17,7 @@ import msgspec
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.errors import ClusterReplaced
+from replog.net.link import Flow
 from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ClientMessage,
@@ -34,7 +35,6 @@ from replog.wire.client_messages import (
     Status,
     TransferAnswer,
 )
-from replog.wire.link import Flow
 
 from .connection import Connection
 from .endpoints import Endpoints

@@ -11,9 +11,9 @@ from typing import Protocol
 import anyio
 
 from replog.errors import ClusterReplaced
+from replog.net.dial import OtherCluster
+from replog.net.link import Link
 from replog.wire.codec import Welcome
-from replog.wire.dialing import OtherCluster
-from replog.wire.link import Link
 
 from .endpoints import Endpoints
 from .traffic import DIAL_ERRORS

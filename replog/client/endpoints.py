@@ -6,8 +6,8 @@ import math
 import random as random_module
 from collections.abc import Iterable, Sequence
 
+from replog.net.dial import in_words
 from replog.wire.addresses import check_address
-from replog.wire.dialing import in_words
 
 from .door import address_checked
 from .options import ClientOptions

@@ -15,6 +15,8 @@ from contextlib import aclosing
 import anyio
 
 from replog.errors import ClusterReplaced, Compacted, Unavailable
+from replog.net.dial import Dial
+from replog.net.link import HANGS, Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import (
     ClientMessage,
@@ -27,8 +29,6 @@ from replog.wire.client_messages import (
     RequestRefused,
 )
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
-from replog.wire.dialing import Dial
-from replog.wire.link import HANGS, Link, LinkClosed
 
 from .backoff import Backoff
 from .endpoints import Endpoints

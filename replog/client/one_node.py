@@ -8,8 +8,9 @@ from functools import partial
 import anyio
 
 from replog.errors import CommandTooLarge, NotAllowed, OutcomeUnknown, Refused, Unavailable
-from replog.wire.asking import Answer as NodeAnswer
-from replog.wire.asking import Reply, ask
+from replog.net.rpc import Answer as NodeAnswer
+from replog.net.rpc import Reply, ask
+from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.wire.client_messages import (
     NOT_ALLOWED,
     TOO_LARGE,
@@ -26,7 +27,6 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
-from replog.wire.tls import Credentials, TlsChoice, read_once
 
 from .door import address_checked, node_number, payload_checked, timeout_checked
 from .reads import Answer, query_failed

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from replog.errors import Unavailable
-from replog.wire.tls import TlsChoice
+from replog.net.tls.credentials import TlsChoice
 
 from .client import Client
 from .door import LEFT

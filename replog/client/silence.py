@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import math
 
-from replog.wire.link import Flow
+from replog.net.link import Flow
 
 from .options import ClientOptions
 

@@ -15,15 +15,15 @@ from typing import Any, Final
 import anyio
 import attrs
 
+from replog.net.dial import told_address
+from replog.net.resolver import NAMES
+from replog.net.rpc import Answer, ask
+from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
-from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
-from replog.wire.dialing import told_address
-from replog.wire.names import NAMES
 from replog.wire.status import NodeStatus, decode_status
-from replog.wire.tls import Credentials, TlsChoice, read_once
 
 from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport, SavedReport, judge, lag_of, own_cluster
 from .prospects import hearers

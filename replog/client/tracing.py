@@ -18,7 +18,7 @@ from opentelemetry import trace
 from opentelemetry.trace import Span, SpanKind, StatusCode
 
 from replog.errors import ReplogError
-from replog.wire.tls import TlsChoice
+from replog.net.tls.credentials import TlsChoice
 
 from .call import Receipt, Timing
 from .client import Client, Consistency

@@ -15,10 +15,10 @@ import anyio
 import anyio.abc
 
 from replog.errors import ClusterReplaced, ReplogError
+from replog.net.dial import Dial
+from replog.net.link import Link, LinkClosed
 from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
 from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.dialing import Dial
-from replog.wire.link import Link, LinkClosed
 
 from .conversation import Conversation
 from .endpoints import Endpoints

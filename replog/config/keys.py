@@ -8,11 +8,11 @@ from typing import Any, Final
 import attrs
 
 from replog.apply.sessions import SessionOptions
+from replog.net.tls.credentials import TlsOptions
 from replog.node.links import TransportOptions
 from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
-from replog.wire.tls import TlsOptions
 
 ENVIRONMENT_PREFIX: Final = "REPLOG_"
 

@@ -17,10 +17,10 @@ from typing import Any
 import cattrs
 
 from replog.errors import ConfigError
+from replog.net.tls.credentials import FOLDER_FILES
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.format import path_of
-from replog.wire.tls import FOLDER_FILES
 
 from .checking import converter
 from .keys import TABLES, environment_variables, settings

@@ -28,10 +28,10 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.errors import ConfigError, Refused
+from replog.net.tls.certificate import identity_uri
+from replog.net.tls.credentials import FOLDER_FILES, check_key
 from replog.paxos.ballot import NODE_MAX
 from replog.storage.files.atomic import write_durably
-from replog.wire.certificate import identity_uri
-from replog.wire.tls import FOLDER_FILES, check_key
 
 from .certificates import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FILE, holder_folders, holders
 

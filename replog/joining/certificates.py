@@ -21,9 +21,9 @@ from typing import Final
 import attrs
 
 from replog.errors import ConfigError
-from replog.wire.certificate import Certificate
-from replog.wire.tls import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key
-from replog.wire.tls_channel import TlsChannel, TlsError
+from replog.net.tls.certificate import Certificate
+from replog.net.tls.channel import TlsChannel, TlsError
+from replog.net.tls.credentials import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key
 
 KEY_FILE: Final = "ca.key"
 AUTHORITIES_FILE: Final = FOLDER_FILES["ca"]

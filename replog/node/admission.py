@@ -10,11 +10,11 @@ from typing import Protocol
 
 from replog.apply.compatibility import difference, machine_terms
 from replog.apply.submissions import ENVELOPE_BYTES
+from replog.net.link import Link
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.storage.log.interface import Identity
 from replog.wire.codec import Hello, Welcome
-from replog.wire.link import Link
 from replog.wire.principal import Principal
 
 from .access import roles_of

@@ -26,7 +26,7 @@ from .turns import Turns
 ANSWERS_BYTES_MAX = 4 * 2**20
 """Answers to reads that wait on one link; the rest is asked for when they have been taken."""
 ANSWERS_A_TURN_BYTES = 8 * 2**20
-"""Answers to reads that are made before those there are have left, or are waited for (``wire.budget``)."""
+"""Answers to reads that are made before those there are have left, or are waited for (``net.memory_budget``)."""
 _REQUEST_BYTES = 64
 """About what a request takes in memory beside its bytes."""
 _REQUEST_COST = 100

@@ -192,7 +192,7 @@ class Clients:
             self._bound_waiting()
 
     def _bound_waiting(self) -> None:
-        """What waits for all clients together has a bound, too: who has most of it goes (see ``wire.budget``)."""
+        """What waits for all clients together has a bound, too: who has most of it goes (see ``net.memory_budget``)."""
         talking = self._talking
         waiting_bytes = sum([outbox.waiting_bytes for outbox in talking.values()])
         while waiting_bytes > self._clients_bytes_max and len(talking) > 1:

@@ -16,10 +16,10 @@ from typing import Final
 import attrs
 import trio
 
+from replog.net.dial import connected_socket, in_words, told_address
+from replog.net.resolver import NAMES
 from replog.paxos.ballot import NodeId
 from replog.process.resources import lack_of
-from replog.wire.dialing import connected_socket, in_words, told_address
-from replog.wire.names import NAMES
 
 from .link_notes import LinkNotes
 from .reach import Way

@@ -9,6 +9,7 @@ from typing import Protocol
 
 import trio
 
+from replog.net.link import Link
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX
 from replog.paxos.messages import Message
@@ -16,7 +17,6 @@ from replog.paxos.watermark import Memory
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import ClientMessage, Pong
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
-from replog.wire.link import Link
 from replog.wire.principal import ANONYMOUS, Principal
 
 from .admission import Admission

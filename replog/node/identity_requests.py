@@ -11,12 +11,12 @@ from typing import Final
 
 import trio
 
+from replog.net.link import HANGS
+from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import NodeId, node_name
 from replog.storage.log.interface import Identity
-from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
-from replog.wire.link import HANGS
 from replog.wire.status import decode_status
 
 from .events import Event, IdentityAnswered, IdentityUnanswered

@@ -2,7 +2,7 @@
 
 It knows hellos and frames, not what a message means. There is one TCP connection for each pair of nodes; who
 dials says ``reach``. A link that brings anything unexpected is dropped and counted, logged now and then, and nothing
-else happens. How many links there may be says ``places``, how much is kept for them ``wire.budget``. Whether a link
+else happens. How many links there may be says ``places``, how much is kept for them ``net.memory_budget``. Whether a link
 that brings nothing is dead, the driver judges (``silence``); the kernel, which takes its time, is the second line.
 """
 
@@ -19,13 +19,14 @@ import trio
 from attrs.validators import ge, gt
 
 from replog.errors import StorageError, error_text
+from replog.net.link import Link, LinkClosed, Untrusted, address_of
+from replog.net.memory_budget import Budget
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.messages import Message
 from replog.paxos.option_validation import kinds_checked
 from replog.paxos.shared.peers import GUESTS_MAX
 from replog.paxos.watermark import Memory
 from replog.process.logger import Logger
-from replog.wire.budget import Budget
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
     HELLO_BYTES_MAX,
@@ -38,7 +39,6 @@ from replog.wire.codec import (
     encode_frame,
     hello_of,
 )
-from replog.wire.link import Link, LinkClosed, Untrusted, address_of
 from replog.wire.principal import ANONYMOUS, Principal
 
 from .accepting import accepted

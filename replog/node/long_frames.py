@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 
 import trio
 
+from replog.net.link import Link
 from replog.wire.codec import Kind
-from replog.wire.link import Link
 
 _TOLD_EACH_S = 0.05
 """Of a frame that takes less nobody hears before it is whole."""

@@ -17,13 +17,13 @@ import attrs
 import trio
 
 from replog.apply.applier import Applier
+from replog.net.link import Link
+from replog.net.tls.credentials import Credentials
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.resources import losses
 from replog.storage.log.writer import WriterStatistics
-from replog.wire.link import Link
-from replog.wire.tls import Credentials
 
 from .driver import Driver
 from .exposition import Family, Kind, One

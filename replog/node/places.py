@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from replog.net.link import Link
 from replog.process.resources import (
     FILES_RESERVE,
     descriptors_open,
@@ -25,7 +26,6 @@ from replog.process.resources import (
     small_limits,
     take_descriptors,
 )
-from replog.wire.link import Link
 
 VISITORS_MAX: Final = 16
 _GUESTS_MAX: Final = 256

@@ -15,9 +15,9 @@ from typing import Final, Protocol
 
 import trio
 
+from replog.net.rpc import Answer
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
 from replog.paxos.watermark import Memory
-from replog.wire.asking import Answer
 from replog.wire.client_messages import Status
 from replog.wire.codec import FrameError
 from replog.wire.status import decode_status

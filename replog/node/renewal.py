@@ -18,9 +18,9 @@ from typing import Final, Protocol
 import trio
 
 from replog.errors import ConfigError
+from replog.net.link import Link
+from replog.net.tls.credentials import Credentials
 from replog.paxos.ballot import NodeId
-from replog.wire.link import Link
-from replog.wire.tls import Credentials
 
 from .event_log import EventLog
 from .places import Places

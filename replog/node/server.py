@@ -23,6 +23,8 @@ from replog.apply.applier import Applier
 from replog.apply.fixed_stack import share_process
 from replog.apply.tracebacks import TracebackLog
 from replog.errors import Unavailable, leaves
+from replog.net.memory_budget import Budget
+from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
 from replog.process.fork import end_child, own
@@ -30,8 +32,6 @@ from replog.process.logger import Logger
 from replog.state_machine import StateMachine
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
-from replog.wire.asking import Answer, ask
-from replog.wire.budget import Budget
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import NodeStatus
 

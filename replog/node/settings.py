@@ -10,12 +10,12 @@ import attrs
 from attrs.validators import ge, gt
 
 from replog.apply.sessions import SessionOptions
+from replog.net.tls.credentials import TlsOptions, whole_path
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import kinds_checked
 from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
-from replog.wire.tls import TlsOptions, whole_path
 
 from .access import Role, rules_checked
 from .links import TransportOptions

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from replog.net.dial import secure_dialled
+from replog.net.link import Link, Untrusted
+from replog.net.tls.channel import HungUp, TlsError
+from replog.net.tls.credentials import TLS_OFF, Credentials, TlsOptions
 from replog.paxos.ballot import NodeId
 from replog.wire.codec import TLS_HANDSHAKE, Hello, Kind, Welcome, encode_frame
-from replog.wire.dialing import secure_dialled
-from replog.wire.link import Link, Untrusted
 from replog.wire.principal import impostor
-from replog.wire.tls import TLS_OFF, Credentials, TlsOptions
-from replog.wire.tls_channel import HungUp, TlsError
 
 TLS_ONLY: Final = (
     "this node speaks TLS only: show it a certificate, as connect(tls=...) or by the variable REPLOG_TLS; `replog cert "

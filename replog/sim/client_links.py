@@ -14,9 +14,9 @@ from typing import Any, Protocol
 
 import attrs
 
+from replog.net.link import Flow
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import ClientMessage, NodeMessage
-from replog.wire.link import Flow
 
 from .host import Host
 from .world import World

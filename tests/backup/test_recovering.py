@@ -17,6 +17,8 @@ from replog.backup.recovering import make_plan, recover, verify_recovered
 from replog.backup.taking import take_backup
 from replog.errors import Refused
 from replog.local_cluster.folder import CLUSTER_ID_FILE
+from replog.net.dial import connected_socket
+from replog.net.link import Link
 from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES, decode_header
@@ -25,8 +27,6 @@ from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.dialing import connected_socket
-from replog.wire.link import Link
 from tests.node.machines import Ledger
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from replog.wire.asking import ask
+from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import decode_status
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.wire.tls import Credentials, TlsOptions
+from replog.net.tls.credentials import Credentials, TlsOptions
 from tests.certificates import DAY, forge
 
 from .conftest import Replog

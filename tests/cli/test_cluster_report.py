@@ -9,7 +9,7 @@ import attrs
 from replog.cli.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.cluster_report import ClusterReport, MemberReport, judge, lag_of
-from replog.wire.link import HANGS
+from replog.net.link import HANGS
 
 from .clusters import down, up
 

@@ -10,10 +10,10 @@ import trio
 
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submissions import Commands, OpenSession, Submission, decode_submission
+from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong, Query, QueryAnswers, Submit
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.link import Link, LinkClosed
 
 CLUSTER = bytes(range(16))
 SESSION = 2**20

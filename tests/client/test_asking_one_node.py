@@ -12,8 +12,9 @@ import trio
 import replog
 from replog.client.one_node import ask_cluster
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Refused, Unavailable
+from replog.net import rpc
+from replog.net.dial import connected_socket
 from replog.paxos.ballot import NodeId, Slot
-from replog.wire import asking
 from replog.wire.client_messages import (
     ClientMessage,
     NodeMessage,
@@ -26,7 +27,6 @@ from replog.wire.client_messages import (
     TransferAnswer,
     TransferRequest,
 )
-from replog.wire.dialing import connected_socket
 from replog.wire.status import NodeStatus, encode_status
 
 from .scripted_nodes import Script, Visit, scripted_nodes
@@ -167,6 +167,6 @@ async def test_a_long_request_is_sent_whole(monkeypatch: pytest.MonkeyPatch) -> 
         visit.say(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
         await visit.heard()
 
-    monkeypatch.setattr(asking, "connected_socket", narrow)
+    monkeypatch.setattr(rpc, "connected_socket", narrow)
     async with scripted_nodes(counts) as (node,):
         assert (await replog.ask_query(node.address, request)).reply == b"%d" % len(request)

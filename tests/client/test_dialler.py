@@ -14,9 +14,9 @@ from replog.client.dialler import LONGER_TIMES_MAX, Dialler
 from replog.client.endpoints import Endpoints
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
+from replog.net.dial import OtherCluster
+from replog.net.link import Link
 from replog.wire.codec import Welcome
-from replog.wire.dialing import OtherCluster
-from replog.wire.link import Link
 
 A, B = "127.0.0.1:1", "127.0.0.1:2"
 TIMEOUT_S = 0.5

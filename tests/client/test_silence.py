@@ -8,7 +8,7 @@ import pytest
 
 from replog.client.options import ClientOptions
 from replog.client.silence import SLOWEST_TIMES, Patience, Silence, Verdict
-from replog.wire.link import Flow
+from replog.net.link import Flow
 
 OPTIONS = ClientOptions()
 STEP_S = OPTIONS.watch_interval_s

@@ -26,11 +26,11 @@ import msgspec
 
 from replog.apply.submissions import MalformedSubmission, decode_submission
 from replog.errors import Damaged
+from replog.net.tls.certificate import read_certificate
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, End, Rows, decode_frame, encode_frame
 from replog.wire.addresses import split_address
-from replog.wire.certificate import read_certificate
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload
 from replog.wire.status import NodeStatus, decode_status, encode_status
 from tests.certificates import cluster_certificates

@@ -18,6 +18,7 @@ from replog.apply.sessions import SessionOptions
 from replog.client import Client, connect
 from replog.config import NodeOptions, ReplicaConfig
 from replog.errors import MemberRemoved
+from replog.net.tls.credentials import TLS_OFF, TlsOptions
 from replog.node.links import TransportOptions
 from replog.node.server import Node
 from replog.paxos.ballot import NodeId, Slot
@@ -28,7 +29,6 @@ from replog.sim.disk import SimLogStore
 from replog.state_machine import StateMachine
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.state.memory_store import MemoryStateStore
-from replog.wire.tls import TLS_OFF, TlsOptions
 
 from .machines import Ledger
 

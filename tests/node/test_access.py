@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 import replog
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
+from replog.net.link import Link
 from replog.node import admission, following, links
 from replog.node.access import ALL_ROLES, GIVEN, ROLE_OF, Role, Rules, roles_of, rules_checked
 from replog.node.events import ChangeMembers, ClientMessages
@@ -39,7 +40,6 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello
-from replog.wire.link import Link
 from replog.wire.principal import ANONYMOUS, Principal
 from tests.codec.samples import CLIENT_MESSAGES
 

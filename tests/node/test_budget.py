@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.wire.budget import Budget
+from replog.net.memory_budget import Budget
 
 
 class Holding:

@@ -14,6 +14,7 @@ from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
 from replog.apply.submissions import OpenSession, session_key
 from replog.errors import Damaged, StorageError, error_text
+from replog.net.link import Link
 from replog.node.access import ALL_ROLES, Caller
 from replog.node.client_link import ClientLink
 from replog.node.clients import Clients
@@ -26,7 +27,6 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.storage.state.write_buffer import Window
 from replog.wire.client_messages import NodeMessage, NotLeader, Pong, Query, QueryAnswers, QueryRefused, Submit
 from replog.wire.codec import Kind, encode_frame
-from replog.wire.link import Link
 
 from .drivers import SECRET, NearLink
 from .machines import Ledger

@@ -13,13 +13,13 @@ import attrs
 import pytest
 import trio
 
-from replog.wire import dialing
-from replog.wire.asking import ask
+from replog.net import dial as dialing
+from replog.net.dial import ATTEMPT_S, connected_socket, dial
+from replog.net.link import Link, LinkClosed
+from replog.net.resolver import Address, UnknownHost
+from replog.net.rpc import ask
 from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Kind, Welcome, encode_frame
-from replog.wire.dialing import ATTEMPT_S, connected_socket, dial
-from replog.wire.link import Link, LinkClosed
-from replog.wire.names import Address, UnknownHost
 from tests.client.scripted_nodes import scripted_nodes
 from tests.client.test_asking_one_node import answers
 
@@ -41,7 +41,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
                 raise UnknownHost("unknown host")
             return [Address(socket.AF_INET, ip) for ip in hosts]
 
-        monkeypatch.setattr("replog.wire.names.look_up", look_up)
+        monkeypatch.setattr("replog.net.resolver.look_up", look_up)
 
     return give
 

@@ -16,6 +16,7 @@ import pytest
 import trio
 
 from replog.apply.compatibility import machine_terms
+from replog.net.link import Link, LinkClosed
 from replog.node.message_checks import (
     DESCRIBED_MAX,
     ROUNDS_AHEAD_MAX,
@@ -32,7 +33,6 @@ from replog.paxos.messages import Accept, AcceptedSlot, Heartbeat, Learn, Messag
 from replog.paxos.replica import Replica
 from replog.wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, ClientMessage, Ping, Query
 from replog.wire.codec import FrameError, Hello, Kind, encode_frame
-from replog.wire.link import Link, LinkClosed
 
 from .stage import CLUSTER, DEADLINE_S, Member, Stage, stage
 from .test_links import say_hello

@@ -8,8 +8,8 @@ import attrs
 import trio
 import trio.testing
 
+from replog.net.tls.handshake_scheduler import HandshakeTurns
 from replog.node.accepting import AT_ONCE_MAX, accepted
-from replog.wire.handshake_turns import HandshakeTurns
 
 
 @attrs.define(eq=False)

@@ -18,13 +18,13 @@ from replog.apply.compatibility import APPLY_VERSION, machine_terms
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key
+from replog.net.dial import connected_socket
+from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.watermark import Memory
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.dialing import connected_socket
-from replog.wire.link import Link, LinkClosed
 
 from .stage import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, stage
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 import trio.testing
 
+from replog.net.link import Link
 from replog.node.long_frames import rest_of_frame
 from replog.wire.codec import Kind, encode_frame
-from replog.wire.link import Link
 from tests.paxos.build import accept, ballot
 
 FRAME = encode_frame(Kind.PEER, [accept(1, ballot(1), bytes(4000))])

@@ -14,11 +14,11 @@ import pytest
 import trio
 
 import replog
-from replog.wire import names as names_module
-from replog.wire.asking import ask
+from replog.net import resolver as names_module
+from replog.net.dial import connected_socket
+from replog.net.resolver import NAMES, Address, Names, UnknownHost, look_up
+from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
-from replog.wire.dialing import connected_socket
-from replog.wire.names import NAMES, Address, Names, UnknownHost, look_up
 
 from .stage import DEADLINE_S, eventually
 

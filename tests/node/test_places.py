@@ -9,10 +9,10 @@ import attrs
 import pytest
 import trio
 
+from replog.net.link import Link
 from replog.node.places import PlaceCount, Places, count_places
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import VISITOR_NAME, Hello, Kind, encode_frame
-from replog.wire.link import Link
 from replog.wire.principal import ANONYMOUS, Principal
 
 from .stage import eventually, stage

@@ -12,6 +12,7 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from replog.errors import SetBack
+from replog.net.rpc import Answer, ask
 from replog.node.driver import Driver
 from replog.node.event_log import SteadyLog
 from replog.node.events import Event, PeerOpened, Remembered
@@ -21,7 +22,6 @@ from replog.node.recollections import ASKED_EACH_S, TOLD_EACH_S, Recollections
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.watermark import NO_MEMORY, Memory
-from replog.wire.asking import Answer, ask
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates

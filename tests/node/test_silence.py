@@ -9,11 +9,11 @@ import attrs
 import trio
 from structlog.testing import capture_logs
 
+from replog.net.link import Link
 from replog.node.silence import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.link import Link
 
 from .stage import DEADLINE_S, ROOT_HOST, Member, eventually, stage
 from .test_links import ANYTHING, hello_of, is_dropped, say_hello

@@ -10,9 +10,9 @@ import trio
 
 from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, OpenSession, Submission, session_key
+from replog.net.link import Link
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Hello, Kind, encode_frame
-from replog.wire.link import Link
 
 from .stage import DEADLINE_S, Member, stage
 from .test_links import opened_session, said, say_hello, submit

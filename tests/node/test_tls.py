@@ -24,15 +24,15 @@ from replog.config import ReplicaConfig
 from replog.embedding import _ask_all, run_replica
 from replog.errors import ConfigError, Refused, Unavailable
 from replog.joining.authority import Authority
+from replog.net.dial import connected_socket, dial, greet
+from replog.net.link import Link, LinkClosed, Untrusted
+from replog.net.rpc import ask
+from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.access import Role
 from replog.node.trust import TLS_ONLY
 from replog.storage.datadir.format import format_directory
-from replog.wire.asking import ask
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.dialing import connected_socket, dial, greet
-from replog.wire.link import Link, LinkClosed, Untrusted
-from replog.wire.tls import Credentials, TlsOptions
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
 
 from .machines import Ledger

@@ -22,13 +22,13 @@ from replog.client.one_node import ask_cluster, note_safe
 from replog.client.survey import look
 from replog.errors import ConfigError
 from replog.joining.authority import Authority
-from replog.wire.budget import Budget
+from replog.net.link import Link, LinkClosed, Untrusted
+from replog.net.memory_budget import Budget
+from replog.net.tls.channel import TlsError, TlsSocket
+from replog.net.tls.credentials import Credentials, TlsOptions
+from replog.net.tls.tls_records import RECORDS_AT_ONCE_MAX, Records
 from replog.wire.client_messages import Ping, Pong, QueryAnswers
 from replog.wire.codec import Kind, encode_frame
-from replog.wire.link import Link, LinkClosed, Untrusted
-from replog.wire.tls import Credentials, TlsOptions
-from replog.wire.tls_channel import TlsError, TlsSocket
-from replog.wire.tls_records import RECORDS_AT_ONCE_MAX, Records
 from tests.certificates import cluster_certificates
 
 from .stage import DEADLINE_S

@@ -20,14 +20,14 @@ import anyio
 
 from replog.errors import ClusterReplaced, ConfigError, Refused
 from replog.paxos.ballot import NodeId
+from replog.wire.addresses import split_address
+from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
+from replog.wire.principal import impostor
 
-from .addresses import split_address
-from .codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from .link import Link, LinkClosed, Untrusted
-from .names import NAMES, Address
-from .principal import impostor
-from .tls import Credentials
-from .tls_channel import HungUp, TlsError
+from .resolver import NAMES, Address
+from .tls.channel import HungUp, TlsError
+from .tls.credentials import Credentials
 
 DIAL_TIMEOUT_S = 0.5
 ATTEMPT_S = 0.25

@@ -15,13 +15,13 @@ import anyio
 import attrs
 
 from replog.paxos.effects import Refusal
+from replog.wire.client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
+from replog.wire.codec import VISITOR_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
 
-from .client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
-from .codec import VISITOR_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
-from .dialing import DIAL_TIMEOUT_S, STILL_LOOKING, connected_socket, greet, in_words, told_address
+from .dial import DIAL_TIMEOUT_S, STILL_LOOKING, connected_socket, greet, in_words, told_address
 from .link import HANGS, Link, LinkClosed, Untrusted
-from .names import NAMES
-from .tls import Credentials, TlsChoice, credentials_of
+from .resolver import NAMES
+from .tls.credentials import Credentials, TlsChoice, credentials_of
 
 Reply = TypeVar("Reply", bound=NodeMessage)
 

@@ -30,12 +30,12 @@ import trio
 
 from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
+from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
+from replog.wire.principal import ANONYMOUS
 
-from .budget import Budget
-from .codec import FRAME_BYTES_MAX, FrameSplitter, Kind
-from .principal import ANONYMOUS
-from .tls import Credentials
-from .tls_channel import TlsError, TlsSocket
+from .memory_budget import Budget
+from .tls.channel import TlsError, TlsSocket
+from .tls.credentials import Credentials
 
 RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024

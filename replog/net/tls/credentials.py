@@ -17,11 +17,11 @@ from typing import Final, Literal, TypeAlias
 import attrs
 
 from replog.errors import ConfigError
+from replog.wire.principal import Principal
 
 from .certificate import Certificate, authority_end, read_certificate
-from .handshake_turns import HandshakeTurns
-from .principal import Principal
-from .tls_channel import TlsError
+from .channel import TlsError
+from .handshake_scheduler import HandshakeTurns
 
 MODES: Final = ("off", "accept-both", "required")
 FOLDER_FILES: Final = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}

@@ -20,7 +20,7 @@ from urllib.parse import quote, unquote
 
 import attrs
 
-from .principal import Principal
+from replog.wire.principal import Principal
 
 _ALTERNATIVE_NAMES: Final = bytes.fromhex("551d11")
 _KEY_USAGES: Final = bytes.fromhex("551d25")

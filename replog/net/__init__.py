@@ -1,0 +1,1 @@
+"""Framed TCP connections, dialing and DNS resolution."""

@@ -1,0 +1,1 @@
+"""Mutual TLS for connections between nodes and from clients."""

@@ -20,8 +20,8 @@ from typing import Any, Final
 import attrs
 import trio
 
-from .admin.listener import AdminListener
-from .admin.routes import Routes, is_name_of_this_machine
+from .admin_http.listener import AdminListener
+from .admin_http.routes import Routes, is_name_of_this_machine
 from .client import Answer, Client, ClientOptions, Consistency, Receipt, connect
 from .client.door import payload_checked
 from .client.follow import FollowedLog

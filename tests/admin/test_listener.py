@@ -11,9 +11,9 @@ import attrs
 import pytest
 import trio
 
-from replog.admin import listener as listener_module
-from replog.admin.listener import LINKS_MAX, AdminListener
-from replog.admin.routes import FILES, Routes, is_name_of_this_machine
+from replog.admin_http import listener as listener_module
+from replog.admin_http.listener import LINKS_MAX, AdminListener
+from replog.admin_http.routes import FILES, Routes, is_name_of_this_machine
 
 DEADLINE_S = 20.0
 

@@ -19,7 +19,7 @@ from typing import Any, Generic, TypeVar
 
 from . import client as client_module
 from .client import Answer, ClientOptions, Consistency, LogEntry, Members, NodeStatus, Receipt, TlsChoice
-from .client.door import LEFT, not_shared
+from .client.arguments import LEFT, not_shared
 from .client.follow import FollowedLog as AsyncFollowedLog
 from .errors import Unavailable
 

@@ -23,10 +23,10 @@ import trio
 from .admin_http.listener import AdminListener
 from .admin_http.routes import Routes, is_name_of_this_machine
 from .client import Answer, Client, ClientOptions, Consistency, Receipt, connect
-from .client.door import payload_checked
+from .client.admin.status_poll import ask_part, look, report_fields
+from .client.arguments import payload_checked
+from .client.core.reads import query_failed
 from .client.follow import FollowedLog
-from .client.reads import query_failed
-from .client.survey import ask_part, look, report_fields
 from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
 from .net.resolver import why_unknown
 from .net.tls.credentials import Credentials

@@ -26,7 +26,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     "the core": ("replog/paxos",),
     "the Applier": ("replog/apply",),
     "the driver": ("replog/node/driver.py",),
-    "the client's session": ("replog/client/session.py", "replog/client/conversation.py"),
+    "the client's session": ("replog/client/core/session.py", "replog/client/core/protocol.py"),
     "what the session is made of": tuple(
         f"replog/client/{name}.py"
         for name in ("backoff", "call", "connection", "identity", "options", "pending", "retry", "silence")

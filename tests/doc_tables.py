@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from replog.client.connection import TRANSITIONS, Event, State
+from replog.client.core.connection_state import TRANSITIONS, Event, State
 from replog.node.metrics import METRICS
 
 from .imports import ROOT, files, module_of

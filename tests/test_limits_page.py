@@ -14,7 +14,7 @@ from replog.apply.limits import (
     REPLIES_KEPT_BYTES_MAX,
     REPLY_BYTES_MAX,
 )
-from replog.client.silence import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
+from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.long_turns import LONG_S
 from replog.node.queries import ANSWER_BYTES_MAX
 from replog.node.settings import NodeOptions, ReplicaConfig

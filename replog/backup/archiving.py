@@ -27,8 +27,8 @@ from replog.backup.segment_file import SegmentWriter, end_of, look_at_segment, l
 from replog.backup.segment_file import chains as chains
 from replog.backup.segment_file import check_segment as check_segment
 from replog.client import Client, LogEntry, connect
+from replog.client.admin.requests import ask_cluster, ask_position, note_safe
 from replog.client.follow import through_outages
-from replog.client.one_node import ask_cluster, ask_position, note_safe
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock

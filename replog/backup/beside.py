@@ -15,7 +15,7 @@ from typing import Final
 import anyio
 
 from replog.client import NodeStatus
-from replog.client.state_reader import NEWER_S, overdue
+from replog.client.admin.snapshot_download import NEWER_S, overdue
 from replog.errors import Refused
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.layout import STATE_FOLDER, read_identity, refuse_unformatted

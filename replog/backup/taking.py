@@ -19,8 +19,8 @@ import anyio
 
 from replog.apply.metadata import META_KEY, Meta, decode_meta
 from replog.client import NodeStatus, TlsChoice
-from replog.client.one_node import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
-from replog.client.state_reader import StateReader
+from replog.client.admin.requests import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
+from replog.client.admin.snapshot_download import StateReader
 from replog.errors import Refused, Unavailable
 from replog.storage.state.backup_file import BackupFacts, BackupWriter, Progress
 from replog.storage.state.interface import GENESIS_KEY

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from replog.cli_kit.shown import shown
-from replog.client.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
-from replog.client.prospects import hearers
+from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
+from replog.client.admin.quorum_analysis import hearers
 from replog.wire.status import format_moment, format_span
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 
 if TYPE_CHECKING:
-    from replog.client.survey import Sight
+    from replog.client.admin.status_poll import Sight
 
 
 def bundle(
@@ -64,7 +64,7 @@ def bundle(
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Sight, dict[str, Any]]:
     """Raises ``Unavailable`` if nobody answers."""
-    from replog.client.survey import ask_part, look
+    from replog.client.admin.status_poll import ask_part, look
 
     from .slow import answered
 
@@ -74,6 +74,6 @@ async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Sight, 
 
 
 def _report(sight: Sight) -> dict[str, Any]:
-    from replog.client.survey import report_fields
+    from replog.client.admin.status_poll import report_fields
 
     return report_fields(sight.report)

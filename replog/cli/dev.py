@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from rich.console import Group
 
     from replog import LocalCluster
-    from replog.client.cluster_report import ClusterReport
+    from replog.client.admin.cluster_report import ClusterReport
 
 REPLICAS_MAX = 9
 LOOK_INTERVAL_S = 0.5
@@ -184,7 +184,7 @@ class _Keeper:
 
     async def look(self) -> ClusterReport:
         """The cluster as it is. A replica that another command removed is stopped here, and its directory deleted."""
-        from replog.client.survey import is_removed, survey
+        from replog.client.admin.status_poll import is_removed, survey
 
         report = await survey(self._cluster.endpoints, timeout_s=LOOK_TIMEOUT_S, tls=self._cluster.tls)
         membership = report.membership
@@ -310,7 +310,7 @@ class _Screen:
 
     def fields(self, report: ClusterReport) -> dict[str, Any]:
         """For ``--json``."""
-        from replog.client.survey import report_fields
+        from replog.client.admin.status_poll import report_fields
 
         folder = str(self.plan.data_dir) if self.plan.data_dir else None
         return {

@@ -226,7 +226,7 @@ def _check_replaced(members: Members, wanted: _Wanted) -> None:
 
 async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
     from replog.client import connect
-    from replog.client.survey import look
+    from replog.client.admin.status_poll import look
     from replog.joining import rejoin_directory
     from replog.storage.datadir.layout import REJOIN_FILE
 
@@ -273,7 +273,7 @@ def _sound_member(
     One that has less than others heard of it was set back, and one that they don't let in was formatted anew, which
     nothing in it shows. Raises ``Refused`` if it is left of another cluster: its node would be refused for good.
     """
-    from replog.client.survey import is_let_in
+    from replog.client.admin.status_poll import is_let_in
     from replog.joining import check_cluster
     from replog.storage.datadir.inspection import inspect, is_sound
     from replog.storage.datadir.layout import read_identity

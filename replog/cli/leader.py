@@ -12,7 +12,7 @@ from replog.errors import ConfigError, OutcomeUnknown, Refused, Unavailable
 from replog.paxos.ballot import NodeId, node_name
 
 if TYPE_CHECKING:
-    from replog.client.cluster_report import ClusterReport, MemberReport
+    from replog.client.admin.cluster_report import ClusterReport, MemberReport
 
 POLL_INTERVAL_S = 0.02
 ANSWER_S = 1.0
@@ -44,7 +44,7 @@ def transfer(
 async def _transfer(endpoints: tuple[str, ...], target: str | None, timeout_s: float, is_json: bool) -> None:
     import trio
 
-    from replog.client.survey import survey
+    from replog.client.admin.status_poll import survey
 
     began_s = trio.current_time()
     report = await survey(endpoints, timeout_s=min(timeout_s, 2.0))
@@ -138,7 +138,7 @@ async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str
     """Look until one other than ``old`` (or ``target``, if one is meant) leads."""
     import trio
 
-    from replog.client.survey import survey
+    from replog.client.admin.status_poll import survey
 
     addresses = [member.address for member in report.members if member.up]
     seen = report

@@ -11,7 +11,7 @@ from replog.cli_kit.printing import note
 from replog.errors import Compacted, ConfigError, Unavailable
 
 if TYPE_CHECKING:
-    from replog.client.cluster_report import ClusterReport
+    from replog.client.admin.cluster_report import ClusterReport
 
 LINES = 10
 
@@ -53,9 +53,9 @@ async def _tail(
     from contextlib import aclosing
 
     from replog.client import connect
+    from replog.client.admin.requests import ask_acknowledged
+    from replog.client.admin.status_poll import survey
     from replog.client.follow import through_outages
-    from replog.client.one_node import ask_acknowledged
-    from replog.client.survey import survey
 
     report = await survey(endpoints, timeout_s=timeout_s)
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None

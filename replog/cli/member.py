@@ -35,7 +35,7 @@ from .member_waits import CATCH_UP_S, LOOK_S, Deadline, ask_members, look_timeou
 
 if TYPE_CHECKING:
     from replog.client import Client, Members
-    from replog.client.cluster_report import ClusterReport, MemberReport
+    from replog.client.admin.cluster_report import ClusterReport, MemberReport
 
 DryRun = Annotated[
     bool,
@@ -60,7 +60,7 @@ def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0
     """Show who belongs to the cluster, as its log says it: version, roles, addresses, and who abstains."""
     import trio
 
-    from replog.client.survey import survey
+    from replog.client.admin.status_poll import survey
 
     async def look() -> tuple[Members, ClusterReport]:
         deadline = Deadline.in_seconds(timeout)
@@ -236,7 +236,7 @@ def wait(
     """
     import trio
 
-    from replog.client.survey import survey
+    from replog.client.admin.status_poll import survey
 
     name = _node(node)
 

@@ -14,15 +14,15 @@ import attrs
 import trio
 
 from replog.cli_kit.printing import note, stderr_console
-from replog.client.cluster_report import lag_of
-from replog.client.survey import survey
+from replog.client.admin.cluster_report import lag_of
+from replog.client.admin.status_poll import survey
 from replog.errors import Unavailable
 
 from .cluster_view import fetching_text
 
 if TYPE_CHECKING:
     from replog.client import Client, Members
-    from replog.client.cluster_report import ClusterReport, MemberReport
+    from replog.client.admin.cluster_report import ClusterReport, MemberReport
 
 ASK_S = 5.0
 """For one question to the cluster; while nobody leads it is asked again, and said what is waited for."""

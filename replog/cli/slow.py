@@ -11,7 +11,7 @@ import trio
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import new_table, note, print_json, print_table, stdout_console
 from replog.cli_kit.shown import shown
-from replog.client.survey import Sight, look
+from replog.client.admin.status_poll import Sight, look
 from replog.errors import Unavailable
 
 if TYPE_CHECKING:

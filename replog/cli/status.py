@@ -12,7 +12,7 @@ from replog.cli_kit.printing import print_json, print_text, stdout_console
 from replog.errors import ConfigError
 
 if TYPE_CHECKING:
-    from replog.client.cluster_report import ClusterReport
+    from replog.client.admin.cluster_report import ClusterReport
 
 
 def status(
@@ -40,7 +40,7 @@ def status(
     """
     import trio
 
-    from replog.client.survey import report_fields, survey
+    from replog.client.admin.status_poll import report_fields, survey
 
     if slow and watch:
         raise ConfigError("--slow and --watch: the slowest commands are shown once; leave one out.")
@@ -96,7 +96,7 @@ async def _watch_forever(
     import trio
     from rich.live import Live
 
-    from replog.client.survey import report_fields, survey
+    from replog.client.admin.status_poll import report_fields, survey
 
     from .cluster_view import render_cluster
 

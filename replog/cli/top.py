@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from rich.console import Group
 
-    from replog.client.survey import Sight
+    from replog.client.admin.status_poll import Sight
 
 
 def top(
@@ -38,7 +38,7 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
     from rich.live import Live
 
     from replog.cli_kit.printing import print_json, print_text, stdout_console
-    from replog.client.survey import look
+    from replog.client.admin.status_poll import look
 
     console, sight = stdout_console(), None
     live = Live(console=console, auto_refresh=False) if console.is_terminal and not is_json else None

@@ -22,10 +22,7 @@ from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import ChangeMembersAnswer, Status, TransferAnswer, TransferRequest
 from replog.wire.status import NodeStatus
 
-from .backoff import Backoff
-from .call import Receipt
-from .dialler import Dialler
-from .door import (
+from .arguments import (
     count_checked,
     genesis_checked,
     name_checked,
@@ -37,13 +34,16 @@ from .door import (
     sizes_checked,
     timeout_checked,
 )
-from .endpoints import Endpoints
+from .call import Receipt
+from .core.backoff import Backoff
+from .core.endpoints import Endpoints
+from .core.reads import Answer, Question, Read
+from .dialer import Dialler
 from .follow import FollowedLog, Follower
+from .io_loop import Traffic
 from .members import MemberCalls
 from .options import ClientOptions
-from .reads import Answer, Question, Read
-from .traffic import Traffic
-from .waiting import Loop, ParkedCall, current_loop
+from .waiters import Loop, ParkedCall, current_loop
 
 Consistency = Literal["linearizable", "stale"]
 

@@ -30,12 +30,12 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 
-from .backoff import Backoff
-from .endpoints import Endpoints
+from .core.backoff import Backoff
+from .core.endpoints import Endpoints
+from .core.keepalive import Patience, Silence, Verdict
+from .core.reads import refused
+from .io_loop import DIAL_ERRORS
 from .options import ClientOptions
-from .reads import refused
-from .silence import Patience, Silence, Verdict
-from .traffic import DIAL_ERRORS
 
 CREDIT_SLOTS = 256
 """Slots that a node may send before it is told that some have been taken."""

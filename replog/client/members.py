@@ -26,13 +26,13 @@ from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersReques
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
-from .backoff import Backoff
-from .door import address_checked, by_node_checked, count_checked, incarnation_checked, nodes_checked
+from .arguments import address_checked, by_node_checked, count_checked, incarnation_checked, nodes_checked
+from .core.backoff import Backoff
+from .core.reads import Question
 from .options import ClientOptions
-from .reads import Question
 
 if TYPE_CHECKING:
-    from .traffic import Traffic
+    from .io_loop import Traffic
 
 _Reply = TypeVar("_Reply", Status, TransferAnswer, ChangeMembersAnswer)
 

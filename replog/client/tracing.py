@@ -22,8 +22,8 @@ from replog.net.tls.credentials import TlsChoice
 
 from .call import Receipt, Timing
 from .client import Client, Consistency
+from .core.reads import Answer
 from .options import ClientOptions
-from .reads import Answer
 
 PARTS: Final = ("queue", "log_write", "quorum", "apply")
 

@@ -12,9 +12,9 @@ from collections.abc import Collection, Sequence
 import attrs
 
 from replog.client.call import Call
-from replog.client.identity import Identity
+from replog.client.core.reads import Read
+from replog.client.core.session_identity import Identity
 from replog.client.options import ClientOptions
-from replog.client.reads import Read
 from replog.errors import Overloaded
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership

@@ -17,7 +17,7 @@ from replog.apply.limits import REPLY_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
 from replog.client.call import Call, Receipt
-from replog.client.reads import Read
+from replog.client.core.reads import Read
 from replog.errors import (
     CommandFailed,
     CommandTooLarge,

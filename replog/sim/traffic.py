@@ -1,7 +1,7 @@
-"""The twin of ``client.traffic`` in simulated time: the client that programs run meets simulated links and the world's
+"""The twin of ``client.io_loop`` in simulated time: the client that programs run meets simulated links and the world's
 clock.
 
-What is said, and what comes of it, is decided in ``client.conversation``; here it is only counted.
+What is said, and what comes of it, is decided in ``client.core.protocol``; here it is only counted.
 
 Never: decide anything that the client decides.
 """
@@ -15,12 +15,12 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from replog.apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
-from replog.client.connection import State
-from replog.client.conversation import Conversation
-from replog.client.endpoints import Endpoints
+from replog.client.core.connection_state import State
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.keepalive import Verdict
+from replog.client.core.protocol import Conversation
+from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
-from replog.client.reads import Read
-from replog.client.silence import Verdict
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.wire.client_messages import NodeMessage, NotLeader, QueryRefused

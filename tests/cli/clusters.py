@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replog.client.cluster_report import MemberReport
+from replog.client.admin.cluster_report import MemberReport
 
 CLUSTER = "e4c1" + "0" * 26 + "9a"
 

@@ -8,7 +8,7 @@ import attrs
 
 from replog.cli.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
-from replog.client.cluster_report import ClusterReport, MemberReport, judge, lag_of
+from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.net.link import HANGS
 
 from .clusters import down, up

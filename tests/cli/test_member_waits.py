@@ -7,7 +7,7 @@ import trio
 
 from replog.cli import member_waits
 from replog.cli.member_waits import is_near
-from replog.client.cluster_report import judge
+from replog.client.admin.cluster_report import judge
 from replog.errors import Unavailable
 
 from .clusters import up

@@ -7,8 +7,8 @@ from itertools import chain, combinations
 
 import pytest
 
-from replog.client import reachability
-from replog.client.reachability import Reach, gaps
+from replog.client.admin import reachability
+from replog.client.admin.reachability import Reach, gaps
 
 
 def nodes(count: int) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.cli.status import exit_code
-from replog.client.survey import survey
+from replog.client.admin.status_poll import survey
 from replog.paxos.cluster_identity import Lineage
 
 from .fake_nodes import fake_cluster

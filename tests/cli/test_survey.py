@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from replog.cli.cluster_view import membership_line, saved_lines, state_text
-from replog.client.cluster_report import SavedReport
-from replog.client.survey import FORGETFUL, survey
+from replog.client.admin.cluster_report import SavedReport
+from replog.client.admin.status_poll import FORGETFUL, survey
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import Lineage
 from replog.wire.status import RestoredFrom

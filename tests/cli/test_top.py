@@ -13,7 +13,7 @@ import trio
 from rich.console import Console
 
 from replog.cli.top import fields, render
-from replog.client.survey import Sight, look
+from replog.client.admin.status_poll import Sight, look
 from replog.wire.status import Activity, SlowSlot
 
 from .conftest import Replog

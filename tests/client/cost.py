@@ -8,7 +8,7 @@ from math import inf
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submissions import OpenSession, decode_submission
 from replog.client.call import Call
-from replog.client.session import ClientSession
+from replog.client.core.session import ClientSession
 from replog.paxos.ballot import Slot
 
 COMMANDS = 200_000

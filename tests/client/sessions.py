@@ -11,7 +11,7 @@ from replog.apply.outcomes import SubmissionRefused
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.client.call import Call
-from replog.client.session import ClientSession
+from replog.client.core.session import ClientSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView

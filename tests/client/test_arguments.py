@@ -17,7 +17,7 @@ import pytest
 import replog
 from replog import blocking
 from replog.client import connect
-from replog.client.door import count_checked
+from replog.client.arguments import count_checked
 from replog.client.members import wanted
 from replog.node.events import ChangeMembers
 from replog.node.following import why_impossible

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import replog
-from replog.client.one_node import ask_cluster
+from replog.client.admin.requests import ask_cluster
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Refused, Unavailable
 from replog.net import rpc
 from replog.net.dial import connected_socket

@@ -9,10 +9,10 @@ import pytest
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import CloseSession
 from replog.client.call import Call
-from replog.client.conversation import Conversation
-from replog.client.endpoints import Endpoints
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.protocol import Conversation
+from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
-from replog.client.reads import Read
 from replog.errors import OutcomeUnknown, Refused
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import Query, Submit

@@ -10,9 +10,9 @@ from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpen
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import OpenSession, session_key
 from replog.client.call import Call, Receipt
-from replog.client.identity import PIECE_COMMANDS_MAX
+from replog.client.core.session import ClientSession
+from replog.client.core.session_identity import PIECE_COMMANDS_MAX
 from replog.client.options import ClientOptions
-from replog.client.session import ClientSession
 from replog.errors import (
     CommandFailed,
     CommandTooLarge,

@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from replog.client.backoff import Backoff
-from replog.client.connection import TRANSITIONS, Connection, Event, State
-from replog.client.endpoints import Endpoints
+from replog.client.core.backoff import Backoff
+from replog.client.core.connection_state import TRANSITIONS, Connection, Event, State
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES, Verdict
+from replog.client.core.reads import Read, Reads
 from replog.client.options import ClientOptions
-from replog.client.reads import Read, Reads
-from replog.client.silence import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES, Verdict
-from replog.client.waiting import Parked
+from replog.client.waiters import Parked
 from replog.net.link import Flow
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import NotLeader, Pong, Query, QueryAnswers, QueryRefused

@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from replog.client.dialler import LONGER_TIMES_MAX, Dialler
-from replog.client.endpoints import Endpoints
+from replog.client.core.endpoints import Endpoints
+from replog.client.dialer import LONGER_TIMES_MAX, Dialler
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
 from replog.net.dial import OtherCluster

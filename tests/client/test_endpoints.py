@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from replog.client.endpoints import Endpoints
+from replog.client.core.endpoints import Endpoints
 from replog.client.options import ClientOptions
 
 

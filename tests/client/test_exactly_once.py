@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from replog.apply.sessions import SessionOptions
 from replog.client.call import Call, Receipt
-from replog.client.pending import Place
+from replog.client.core.queues import Place
 from replog.errors import CommandTooLarge, OutcomeUnknown, Overloaded, Refused, SessionExpired, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Submit

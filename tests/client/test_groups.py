@@ -6,7 +6,7 @@ import trio
 import trio.testing
 
 import replog
-from replog.client.traffic import GROUP_CALLS, in_frames
+from replog.client.io_loop import GROUP_CALLS, in_frames
 from replog.wire.client_messages import ClientMessage, Query
 from replog.wire.codec import HEADER_BYTES, Kind, decode_payload, encode_frame
 

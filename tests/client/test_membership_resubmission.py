@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from replog.client import Client, ClientOptions, Members
+from replog.client.core.reads import Question
 from replog.client.members import MemberCalls
-from replog.client.reads import Question
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
 from replog.joining import join_directory, plans
 from replog.joining.plans import Change, carry_out, moving, removing, wait_until_retired

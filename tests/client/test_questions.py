@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from replog.client.core.reads import Asking, Question, Read, Reads
 from replog.client.options import ClientOptions
-from replog.client.reads import Asking, Question, Read, Reads
 from replog.errors import ChangeRefused, OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import (

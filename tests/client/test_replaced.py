@@ -10,10 +10,10 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.restoring import begin_new_life
 from replog.client.call import Call
-from replog.client.conversation import Conversation
-from replog.client.endpoints import Endpoints
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.protocol import Conversation
+from replog.client.core.reads import Question, Read
 from replog.client.options import ClientOptions
-from replog.client.reads import Question, Read
 from replog.errors import ClusterReplaced, OutcomeUnknown
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import StatusRequest, TransferRequest

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from replog.client.pending import Pending
-from replog.client.resending import Resending
+from replog.client.core.queues import Pending
+from replog.client.core.resending import Resending
 
 
 def test_a_refusal_further_on_keeps_what_is_held_back() -> None:

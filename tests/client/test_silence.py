@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from replog.client.core.keepalive import SLOWEST_TIMES, Patience, Silence, Verdict
 from replog.client.options import ClientOptions
-from replog.client.silence import SLOWEST_TIMES, Patience, Silence, Verdict
 from replog.net.link import Flow
 
 OPTIONS = ClientOptions()

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from replog.client import state_reader
-from replog.client.state_reader import StateReader
+from replog.client.admin import snapshot_download
+from replog.client.admin.snapshot_download import StateReader
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import FetchState, StatePiece
 from replog.wire.codec import FrameSplitter, Kind, Welcome, decode_payload, encode_frame
@@ -38,7 +38,7 @@ async def dribble(stream: trio.SocketStream, frame: bytes) -> None:
 
 async def test_a_piece_that_is_on_its_way_is_not_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Over a slow link that would take all there is, and what comes slowly does come."""
-    monkeypatch.setattr(state_reader, "_ASK_AGAIN_S", 0.2)
+    monkeypatch.setattr(snapshot_download, "_ASK_AGAIN_S", 0.2)
     asked: list[FetchState] = []
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, partial(give_slowly, asked), 0, host="127.0.0.1"))

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from replog.apply.outcomes import SessionOpened
 from replog.client.call import Call
-from replog.client.conversation import Conversation
-from replog.client.endpoints import Endpoints
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.protocol import Conversation
+from replog.client.core.reads import Question, Read
 from replog.client.options import ClientOptions
-from replog.client.reads import Question, Read
 from replog.wire.client_messages import NodeMessage, StatusRequest
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
 

@@ -9,9 +9,9 @@ TESTS = (
     "tests/client/test_exactly_once.py",
     "tests/client/test_connection.py",
 )
-SESSION = "client/session.py"
-PENDING = "client/pending.py"
-RESENDING = "client/resending.py"
+SESSION = "client/core/session.py"
+PENDING = "client/core/queues.py"
+RESENDING = "client/core/resending.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
@@ -47,11 +47,11 @@ MUTANTS = (
     ),
     _mutant(
         "a node that refuses reads because it does not lead counts as of use",
-        "client/connection.py",
+        "client/core/connection_state.py",
         "if not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:",
         "if message:",
     ),
-    _mutant("pauses do not grow", "client/backoff.py", "min(2 * pause_s, self._max_s)", "pause_s"),
+    _mutant("pauses do not grow", "client/core/backoff.py", "min(2 * pause_s, self._max_s)", "pause_s"),
     _mutant("what is refused goes again whole", SESSION, "            self._retry.begin_probing()\n", ""),
     _mutant(
         "what nobody waits for is sent for ever",
@@ -69,7 +69,7 @@ MUTANTS = (
     ),
     _mutant(
         "a node that names itself is asked at once",
-        "client/retry.py",
+        "client/core/retry.py",
         "        if self._has_hurried:\n",
         "        if False:\n",
     ),
@@ -82,19 +82,19 @@ MUTANTS = (
     _mutant("a hole in the numbers is closed", PENDING, "if sequence != first + len(run):", "if not run:"),
     _mutant(
         "redirects are followed at once for ever",
-        "client/connection.py",
+        "client/core/connection_state.py",
         " and self._redirects <= self._options.redirects_max:",
         ":",
     ),
     _mutant(
         "a node that knows no leader is never left",
-        "client/connection.py",
+        "client/core/connection_state.py",
         "if self.state is not State.LEADERLESS:\n",
         "if True:\n",
     ),
     _mutant(
         "a leader whose link broke is tried last",
-        "client/connection.py",
+        "client/core/connection_state.py",
         "                self._endpoints.prefer(self._awaited)\n",
         "",
     ),

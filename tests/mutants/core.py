@@ -1244,19 +1244,23 @@ MUTANTS = (
     Mutant(
         "a client that finds no leader asks again at once",
         0,
-        (Change("client/connection.py", "        return self._backoff.next_s()\n", "        return 0.0005\n"),),
+        (
+            Change(
+                "client/core/connection_state.py", "        return self._backoff.next_s()\n", "        return 0.0005\n"
+            ),
+        ),
     ),
     Mutant(
         "a client says of what it sent that it is not done",
         0,
-        (Change("client/callers.py", "    if call.is_sent:\n", "    if False:\n"),),
+        (Change("client/core/callers.py", "    if call.is_sent:\n", "    if False:\n"),),
     ),
     Mutant(
         "a client forgets a gap behind one that was closed meanwhile",
         0,
         (
             Change(
-                "client/resending.py",
+                "client/core/resending.py",
                 "self.due_from = pending.first\n        if self._began",
                 "self.due_from = self.due_from or pending.first\n        if self._began",
             ),
@@ -1267,7 +1271,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "client/silence.py",
+                "client/core/keepalive.py",
                 "return Verdict.LEAVE if is_hung else Verdict.WAIT",
                 "return Verdict.WAIT",
             ),
@@ -1278,7 +1282,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "client/reads.py",
+                "client/core/reads.py",
                 "        for read in reversed(sent.values()):\n            self._put_back(read)\n",
                 "",
             ),
@@ -1289,7 +1293,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "client/session.py",
+                "client/core/session.py",
                 "if self._pending.is_whole_and_certain(call):",
                 "if True:",
             ),

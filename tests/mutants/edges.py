@@ -18,7 +18,7 @@ class Place:
     tests: tuple[str, ...]
 
 
-GRAPH = Place("client/reachability.py", ("tests/cli/test_reachability.py", "tests/cli/test_cluster_report.py"))
+GRAPH = Place("client/admin/reachability.py", ("tests/cli/test_reachability.py", "tests/cli/test_cluster_report.py"))
 NAMES = Place("net/resolver.py", ("tests/node/test_names.py",))
 DIALLING = Place("net/dial.py", ("tests/node/test_dialing.py",))
 PLACES = Place("node/places.py", ("tests/node/test_places.py",))
@@ -30,9 +30,9 @@ SHARES = Place("node/shares.py", ("tests/node/test_shares.py",))
 INTAKE = Place("node/intake.py", ("tests/node/test_shares.py",))
 BUDGET = Place("net/memory_budget.py", ("tests/node/test_budget.py",))
 SINK = Place("cli_kit/log_sink.py", ("tests/cli/test_log_sink.py",))
-DOOR = Place("client/door.py", ("tests/client/test_leaving_and_misuse.py",))
+DOOR = Place("client/arguments.py", ("tests/client/test_leaving_and_misuse.py",))
 KINDS = Place("paxos/option_validation.py", ("tests/paxos/test_option_kinds.py",))
-PATIENCE = Place("client/silence.py", ("tests/client/test_connection.py",))
+PATIENCE = Place("client/core/keepalive.py", ("tests/client/test_connection.py",))
 KEPT = Place("apply/sessions.py", ("tests/apply/test_sessions.py",))
 PRINTING = Place("cli_kit/printing.py", ("tests/cli/test_printing.py",))
 SHOWN = Place("cli_kit/shown.py", ("tests/cli/test_printing.py",))
@@ -42,7 +42,7 @@ NOTES = Place("node/link_notes.py", ("tests/node/test_link_notes.py",))
 ADMISSION = Place("node/admission.py", ("tests/node/test_lineage.py",))
 FOLLOWED = Place("client/follow.py", ("tests/client/test_following.py",))
 IDENTITY = Place("node/identity_check.py", ("tests/node/test_identity_check.py",))
-SURVEY = Place("client/survey.py", ("tests/cli/test_reformatted_majority.py",))
+SURVEY = Place("client/admin/status_poll.py", ("tests/cli/test_reformatted_majority.py",))
 JOINING = Place("joining/directories.py", ("tests/node/test_lineage.py",))
 
 

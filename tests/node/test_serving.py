@@ -12,7 +12,7 @@ import trio
 
 from replog.apply.metadata import Safe
 from replog.client import Client, Consistency, ask_status, ask_transfer, decode_entry
-from replog.client.one_node import note_safe
+from replog.client.admin.requests import note_safe
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
 
 from .stage import DEADLINE_S, Stage, eventually, stage

@@ -18,8 +18,8 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from replog.client import connect
-from replog.client.one_node import ask_cluster
-from replog.client.survey import ask_part, survey
+from replog.client.admin.requests import ask_cluster
+from replog.client.admin.status_poll import ask_part, survey
 from replog.config import ReplicaConfig
 from replog.embedding import _ask_all, run_replica
 from replog.errors import ConfigError, Refused, Unavailable

@@ -18,8 +18,8 @@ import pytest
 import trio
 import trio.testing
 
-from replog.client.one_node import ask_cluster, note_safe
-from replog.client.survey import look
+from replog.client.admin.requests import ask_cluster, note_safe
+from replog.client.admin.status_poll import look
 from replog.errors import ConfigError
 from replog.joining.authority import Authority
 from replog.net.link import Link, LinkClosed, Untrusted

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
-from replog.client.cluster_report import ClusterReport
-from replog.client.survey import survey
+from replog.client.admin.cluster_report import ClusterReport
+from replog.client.admin.status_poll import survey
 from replog.paxos.ballot import NodeId, parse_node
 from replog.ports import free_ports
 from replog.storage.datadir.layout import format_directory, read_identity

@@ -11,7 +11,7 @@ import trio
 
 from replog import LocalCluster, local_cluster
 from replog.cli.status import exit_code
-from replog.client.survey import look, survey
+from replog.client.admin.status_poll import look, survey
 from replog.storage.datadir.inspection import is_sound
 from replog.storage.datadir.layout import format_directory, read_identity
 from replog.wire.status import NodeStatus

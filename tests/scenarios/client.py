@@ -9,9 +9,9 @@ from collections.abc import Callable
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import Commands, session_key
 from replog.client.call import Call
+from replog.client.core.reads import Asked, Read, Reads
+from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
-from replog.client.reads import Asked, Read, Reads
-from replog.client.session import ClientSession
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot, node_name
 from replog.sim.client_doors import SimLink

@@ -13,7 +13,7 @@ from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission
 from replog.client.call import Call, Receipt
-from replog.client.reads import Read
+from replog.client.core.reads import Read
 from replog.errors import (
     CommandTooLarge,
     OutcomeUnknown,

@@ -6,11 +6,10 @@ import math
 import random as random_module
 from collections.abc import Iterable, Sequence
 
+from replog.client.arguments import address_checked
+from replog.client.options import ClientOptions
 from replog.net.dial import in_words
 from replog.wire.addresses import check_address
-
-from .door import address_checked
-from .options import ClientOptions
 
 
 class Endpoints:

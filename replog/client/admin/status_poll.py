@@ -26,7 +26,7 @@ from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
 from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport, SavedReport, judge, lag_of, own_cluster
-from .prospects import hearers
+from .quorum_analysis import hearers
 
 SECOND_LOOK_AFTER_S = 0.3
 """So much later it is seen whether a node that is behind moves; a follower learns what is chosen sooner."""

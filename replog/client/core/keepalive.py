@@ -5,9 +5,8 @@ from __future__ import annotations
 import enum
 import math
 
+from replog.client.options import ClientOptions
 from replog.net.link import Flow
-
-from .options import ClientOptions
 
 SLOWER_TIMES = 4
 SLOWEST_TIMES = SLOWER_TIMES**2

@@ -6,8 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
 from replog.apply.outcomes import Replies
-
-from .call import Call, Receipt, Timing
+from replog.client.call import Call, Receipt, Timing
 
 Place = tuple[int, int]
 """Where a command stands among all of one client: which session's it is, and its number there."""

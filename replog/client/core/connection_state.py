@@ -9,14 +9,14 @@ from __future__ import annotations
 import enum
 import random as random_module
 
+from replog.client.options import ClientOptions
 from replog.net.link import HANGS, Flow
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
 
 from .backoff import Backoff
 from .endpoints import Endpoints
-from .options import ClientOptions
-from .silence import Patience, Silence, Verdict
+from .keepalive import Patience, Silence, Verdict
 
 _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
 """Why a node answers no read at all."""

@@ -9,8 +9,8 @@ from types import TracebackType
 from replog.errors import Unavailable
 from replog.net.tls.credentials import TlsChoice
 
+from .arguments import LEFT
 from .client import Client
-from .door import LEFT
 from .options import ClientOptions
 
 

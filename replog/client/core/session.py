@@ -43,6 +43,9 @@ from collections.abc import Callable
 from functools import partial
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.client.arguments import too_large
+from replog.client.call import Call, timing_of
+from replog.client.options import ClientOptions
 from replog.errors import (
     CommandTooLarge,
     NotAllowed,
@@ -54,15 +57,12 @@ from replog.errors import (
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NOT_ALLOWED, NodeMessage, NotLeader, SlotTiming, Submit
 
+from .abandoned_sessions import Leaving
 from .backoff import Backoff
-from .call import Call, timing_of
 from .callers import Callers
-from .door import too_large
-from .identity import COMMAND_ENVELOPE_BYTES, Identity
-from .leaving import Leaving
-from .options import ClientOptions
 from .resending import Resending
 from .retry import Retry
+from .session_identity import COMMAND_ENVELOPE_BYTES, Identity
 
 _DEFECTS = frozenset({"malformed", "not_yours"})
 """What a sound client is never told."""

@@ -16,9 +16,9 @@ import msgspec
 from replog.apply.outcomes import SubmissionRefused
 from replog.wire.client_messages import Submit
 
-from .identity import Identity
-from .pending import Place
+from .queues import Place
 from .retry import Retry
+from .session_identity import Identity
 
 
 class Leaving:

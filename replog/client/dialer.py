@@ -15,8 +15,8 @@ from replog.net.dial import OtherCluster
 from replog.net.link import Link
 from replog.wire.codec import Welcome
 
-from .endpoints import Endpoints
-from .traffic import DIAL_ERRORS
+from .core.endpoints import Endpoints
+from .io_loop import DIAL_ERRORS
 
 LONGER_TIMES_MAX = 4
 """How many times the ordinary time a node is given at most: one that is gone costs as much."""

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from math import inf
 
+from replog.client.call import Call
+from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced, OutcomeUnknown, Overloaded, ReplogError, Unavailable
 
-from .call import Call
-from .leaving import Leaving
-from .options import ClientOptions
-from .pending import Backlog, Pending, Place
+from .abandoned_sessions import Leaving
+from .queues import Backlog, Pending, Place
 
 
 class Callers:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from .pending import Pending
+from .queues import Pending
 
 
 class Resending:

@@ -19,8 +19,8 @@ from replog.wire.status import RestoredFrom, format_span
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .odd_states import agreeing, differences
-from .prospects import Prospects, hearers, prospects_of
-from .prospects import own_cluster as own_cluster
+from .quorum_analysis import Prospects, hearers, prospects_of
+from .quorum_analysis import own_cluster as own_cluster
 from .reachability import Gap
 
 Verdict = Literal["healthy", "degraded", "contradicted", "no_quorum", "hidden", "refused"]

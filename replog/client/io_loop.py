@@ -20,12 +20,12 @@ from replog.net.link import Link, LinkClosed
 from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
 from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
 
-from .conversation import Conversation
-from .endpoints import Endpoints
+from .core.endpoints import Endpoints
+from .core.keepalive import Verdict
+from .core.protocol import Conversation
+from .core.reads import Question, Read
 from .options import ClientOptions
-from .reads import Question, Read
-from .silence import Verdict
-from .waiting import Loop, Parked, ParkedCall
+from .waiters import Loop, Parked, ParkedCall
 
 DIAL_ERRORS = (OSError, LinkClosed, FrameError, TimeoutError, ValueError, ReplogError)
 """Why a node could not be reached."""

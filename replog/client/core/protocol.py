@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
 from replog.net.link import Flow
 from replog.wire.client_messages import (
@@ -36,12 +37,11 @@ from replog.wire.client_messages import (
     TransferAnswer,
 )
 
-from .connection import Connection
+from .connection_state import Connection
 from .endpoints import Endpoints
-from .options import ClientOptions
+from .keepalive import Verdict
 from .reads import Read, Reads
 from .session import ClientSession
-from .silence import Verdict
 
 
 class Conversation:

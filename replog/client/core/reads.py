@@ -16,6 +16,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
+from replog.client.arguments import too_large
+from replog.client.options import ClientOptions
+from replog.client.waiters import Parked
 from replog.errors import ClusterReplaced, CommandFailed, NotAllowed, OutcomeUnknown, Refused, ReplogError, Unavailable
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import (
@@ -36,12 +39,9 @@ from replog.wire.client_messages import (
 )
 
 from .backoff import Backoff
-from .door import too_large
-from .identity import COMMAND_ENVELOPE_BYTES
-from .options import ClientOptions
-from .pending import Place
+from .queues import Place
 from .retry import Retry
-from .waiting import Parked
+from .session_identity import COMMAND_ENVELOPE_BYTES
 
 _ALL: Final = (2**63, 0)
 _REFUSALS: Final[dict[str, type[Refused]]] = {NOT_ALLOWED: NotAllowed, REPLACED: ClusterReplaced}

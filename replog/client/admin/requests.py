@@ -7,6 +7,8 @@ from functools import partial
 
 import anyio
 
+from replog.client.arguments import address_checked, node_number, payload_checked, timeout_checked
+from replog.client.core.reads import Answer, query_failed
 from replog.errors import CommandTooLarge, NotAllowed, OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import Answer as NodeAnswer
 from replog.net.rpc import Reply, ask
@@ -27,9 +29,6 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
-
-from .door import address_checked, node_number, payload_checked, timeout_checked
-from .reads import Answer, query_failed
 
 TIMEOUT_S = 2.0
 

@@ -1,0 +1,1 @@
+"""Requests to individual nodes, and the cluster health report."""

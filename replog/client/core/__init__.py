@@ -1,0 +1,1 @@
+"""The client protocol as state machines, without sockets or a clock (sans-IO)."""

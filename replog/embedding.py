@@ -31,13 +31,13 @@ from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
 from .net.resolver import why_unknown
 from .net.tls.credentials import Credentials
 from .node.event_log import SteadyLog
-from .node.exposure import check_exposure, why_alone
-from .node.recording import Recorder
+from .node.monitoring.admin_source import Shown
+from .node.recording.recorder import Recorder
 from .node.server import Node, unwrapped
 from .node.settings import ReplicaConfig
-from .node.shown import Shown
-from .node.trust import Trust
-from .node.witnesses import REASON, is_misplaced
+from .node.state_jobs.witnesses import REASON, is_misplaced
+from .node.transport.authentication import Trust
+from .node.transport.bind_checks import check_exposure, why_alone
 from .paxos.ballot import node_name
 from .process.fork import close_descriptor, own
 from .process.logger import Logger

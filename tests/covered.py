@@ -25,7 +25,7 @@ PERCENT_MIN = 95
 PARTS: Mapping[str, tuple[str, ...]] = {
     "the core": ("replog/paxos",),
     "the Applier": ("replog/apply",),
-    "the driver": ("replog/node/driver.py",),
+    "the driver": ("replog/node/driver/driver.py",),
     "the client's session": ("replog/client/core/session.py", "replog/client/core/protocol.py"),
     "what the session is made of": tuple(
         f"replog/client/{name}.py"

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from replog.client.core.connection_state import TRANSITIONS, Event, State
-from replog.node.metrics import METRICS
+from replog.node.monitoring.metrics import METRICS
 
 from .imports import ROOT, files, module_of
 

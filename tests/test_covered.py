@@ -32,14 +32,14 @@ def test_every_part_is_there() -> None:
 @pytest.mark.parametrize("low", [counted(covered=PERCENT_MIN - 1), counted(branches=PERCENT_MIN - 1)])
 def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
     """Neither do branches behind statements: whichever is too low is named, and nothing else."""
-    assert failed({**good(), "replog/node/driver.py": low}) == ["the driver"]
+    assert failed({**good(), "replog/node/driver/driver.py": low}) == ["the driver"]
     session = dict.fromkeys(PARTS["the client's session"], low)
     assert failed({**good(), **session}) == ["the client's session"]
     paxos = {file: low for file in good() if file.startswith("replog/paxos/")}
     assert failed({**good(), **paxos}) == ["the core"]
     assert failed({**good(), "replog/cli/dev.py": low}) == []
     enough = counted(covered=PERCENT_MIN, branches=PERCENT_MIN)
-    assert failed({**good(), "replog/node/driver.py": enough}) == []
+    assert failed({**good(), "replog/node/driver/driver.py": enough}) == []
 
 
 def test_what_was_not_measured_is_not_covered() -> None:

@@ -15,8 +15,8 @@ from replog.apply.limits import (
     REPLY_BYTES_MAX,
 )
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
-from replog.node.long_turns import LONG_S
-from replog.node.queries import ANSWER_BYTES_MAX
+from replog.node.clients.queries import ANSWER_BYTES_MAX
+from replog.node.monitoring.slow_turns import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports

@@ -17,7 +17,7 @@ import pytest
 
 from replog import ReplicaConfig, open_replica
 from replog.errors import AddressSpaceFull, Lacking, ReplogError
-from replog.node import report
+from replog.node.monitoring import status
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
@@ -328,14 +328,14 @@ async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatc
     """The node probes again once the result is older than the interval."""
     probes: list[int] = []
     monkeypatch.setattr(resources, "has_memory", lambda size: probes.append(size) or True)
-    monkeypatch.setattr(report, "MEMORY_PROBE_INTERVAL_S", float("inf"))
+    monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", float("inf"))
     format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{free_ports(1)[0]}"})
     async with open_replica(config, Ledger()) as replica:
         for _ in range(3):
             replica.status()
         assert len(probes) == 1
-        monkeypatch.setattr(report, "MEMORY_PROBE_INTERVAL_S", 0.0)
+        monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", 0.0)
         replica.status()
         assert len(probes) == 2
 

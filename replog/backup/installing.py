@@ -8,7 +8,7 @@ whoever was interrupted calls again.
 The first batch of the cluster says whether the backup fits, and the stamps of the log where a release before left no
 word of that. The cluster's id does not: one begun anew under the same name has the same.
 
-Never: touch the log, which holds what the node promised. Its next start brings it to the state (``node.reconcile``).
+Never: touch the log, which holds what the node promised. Its next start brings it to the state (``node.driver.reconcile``).
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
 
 def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
     """The sentence with which the node would end."""
-    from replog.node.exposure import check_exposure
+    from replog.node.transport.bind_checks import check_exposure
 
     try:
         check_exposure("it", _numeric(own), config)
@@ -185,7 +185,7 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
 
 def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
     """Warn of a pending migration, and of unprotected links that only a migrated directory may have."""
-    from replog.node.exposure import check_exposure
+    from replog.node.transport.bind_checks import check_exposure
     from replog.storage.datadir.migration import began_in_first_release, is_first_release
 
     if is_first_release(config.data_dir):
@@ -215,8 +215,8 @@ def _numeric(address: str) -> list[str]:
 def _about_access(config: ReplicaConfig) -> Iterator[str]:
     import json
 
-    from replog.node.access import ANONYMOUS_PATTERN, TOLD
-    from replog.node.exposure import is_encrypted
+    from replog.node.interface.authorization import ANONYMOUS_PATTERN, TOLD
+    from replog.node.transport.bind_checks import is_encrypted
 
     if is_encrypted(config) or not config.access:
         return
@@ -231,7 +231,7 @@ def _about_access(config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_members(config: ReplicaConfig) -> Iterator[str]:
-    from replog.node.exposure import is_on_loopback
+    from replog.node.transport.bind_checks import is_on_loopback
     from replog.wire.addresses import split_address
 
     count = len(config.members)
@@ -271,7 +271,7 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_names(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    from replog.node.exposure import why_alone
+    from replog.node.transport.bind_checks import why_alone
     from replog.wire.addresses import split_address
 
     own = _own_address(config)
@@ -306,7 +306,7 @@ def _about_limits(config: ReplicaConfig) -> Iterator[str]:
     """Of a node that is started from here, as this command was."""
     from contextlib import suppress
 
-    from replog.node.places import lacks_here
+    from replog.node.transport.connection_limits import lacks_here
 
     stored_bytes = 0
     with suppress(OSError):  # a directory that can't be looked at is a problem already

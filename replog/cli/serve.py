@@ -26,7 +26,7 @@ from .machine import configured_machine
 
 if TYPE_CHECKING:
     from replog import StateMachine
-    from replog.node.recording import Recorder
+    from replog.node.recording.recorder import Recorder
     from replog.node.server import Node
     from replog.node.settings import ReplicaConfig
 
@@ -90,7 +90,7 @@ def serve(
 
 def _recorder(path: Path | None, bytes_max: int, *, is_with_contents: bool) -> Recorder | None:
     """It opens its file only when the node has its directory to itself."""
-    from replog.node.recording import Recorder
+    from replog.node.recording.recorder import Recorder
 
     return None if path is None else Recorder(path, bytes_max=bytes_max, is_with_contents=is_with_contents)
 

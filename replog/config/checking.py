@@ -17,7 +17,7 @@ import attrs
 import cattrs
 from cattrs.gen import make_dict_structure_fn, override
 
-from replog.node.access import Role, rules_checked
+from replog.node.interface.authorization import Role, rules_checked
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId, parse_node
 

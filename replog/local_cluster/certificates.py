@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from replog.joining.authority import Authority
 
 CLIENTS: Final = "admin"
-"""As whom the clients of this cluster are known: they may add and remove nodes (``node.access``)."""
+"""As whom the clients of this cluster are known: they may add and remove nodes (``node.interface.authorization``)."""
 
 
 class Certificates:

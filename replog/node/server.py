@@ -35,37 +35,37 @@ from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import NodeStatus
 
-from .admission import Admission, PeerMemory
-from .alarm import Alarm
-from .doors import Doors
-from .driver import Driver
+from .assembly import Origin, begin_life
+from .driver.driver import Driver
+from .driver.reconcile import reconcile
+from .driver.stage_latency import LONG_TURN_S
 from .event_log import SteadyLog
 from .event_memory import EventMemory
-from .events import (
+from .interface.events import (
     Event,
     HandOver,
     SlotAwaited,
     StopApplying,
 )
-from .fence import Around
-from .identity_requests import IdentityRequests
-from .life import Origin, begin_life
-from .link_notes import LinkNotes
-from .links import Transport
-from .log_port import LogPort
-from .long_turns import LongTurns
-from .ports import Ports
-from .pulse import Pulse
-from .recollections import ASKED_WITHIN_S, Recollections
-from .reconcile import reconcile
-from .recording import Recorder
-from .renewal import Renewal
-from .report import report
+from .interface.ports import Ports
+from .monitoring.admin_source import told
+from .monitoring.sampler import Pulse
+from .monitoring.slow_turns import LongTurns
+from .monitoring.status import report
+from .recording.interceptors import Around
+from .recording.recorder import Recorder
+from .runtime.handshake import Admission, PeerMemory
+from .runtime.identity_requests import IdentityRequests
+from .runtime.link_handler import Doors
+from .runtime.log_worker import LogPort
+from .runtime.rollback_check import ASKED_WITHIN_S, Recollections
+from .runtime.state_worker import StatePort
+from .runtime.timer import Alarm
 from .settings import ReplicaConfig
-from .shown import told
-from .slot_times import LONG_TURN_S
-from .state_port import StatePort
-from .trust import Trust
+from .transport.authentication import Trust
+from .transport.certificate_reload import Renewal
+from .transport.link_log import LinkNotes
+from .transport.transport import Transport
 
 log = Logger(__name__)
 

@@ -17,8 +17,8 @@ from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 
-from .access import Role, rules_checked
-from .links import TransportOptions
+from .interface.authorization import Role, rules_checked
+from .transport.transport import TransportOptions
 
 KIB: Final = 2**10
 MIB: Final = 2**20

@@ -12,8 +12,8 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
-from replog.node.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
-from replog.node.message_checks import check_client_messages
+from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
+from replog.node.interface.validation import check_client_messages
 from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
 

@@ -27,7 +27,7 @@ from replog.errors import (
     StorageFull,
     Unavailable,
 )
-from replog.node.queries import checked
+from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView

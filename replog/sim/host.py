@@ -15,12 +15,12 @@ from collections.abc import Callable
 from typing import Any
 
 from replog.errors import MemberRemoved, StateDiverged, StorageError
-from replog.node.driver import Driver
-from replog.node.events import Event, LogFull, PeerClosed, PeerOpened
-from replog.node.fence import Around
-from replog.node.life import Origin, begin_life
-from replog.node.ports import Ports
-from replog.node.recording import Recorder
+from replog.node.assembly import Origin, begin_life
+from replog.node.driver.driver import Driver
+from replog.node.interface.events import Event, LogFull, PeerClosed, PeerOpened
+from replog.node.interface.ports import Ports
+from replog.node.recording.interceptors import Around
+from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
 from replog.paxos.replica import Replica

@@ -5,7 +5,7 @@ Never: ask for what an operator could not ask for.
 
 from __future__ import annotations
 
-from replog.node.events import ChangeMembers
+from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Member, Membership
 

@@ -2,7 +2,7 @@
 
 A link stands until one end closes it. The other end hears of that, unless packets vanish on the way; then it is told
 so the next time that something from it gets through, as a closed socket would, or has to notice for itself. Whoever is
-to dial (``node.reach``) does so again and again, and is answered where packets go both ways, the other process runs at
+to dial (``node.interface.address_book``) does so again and again, and is answered where packets go both ways, the other process runs at
 that address, and neither end refuses the other.
 
 Never: decide anything that the driver decides.
@@ -15,7 +15,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from replog.node.events import (
+from replog.node.interface.address_book import Way
+from replog.node.interface.events import (
     IdentityAnswered,
     IdentityUnanswered,
     PeerArriving,
@@ -23,9 +24,8 @@ from replog.node.events import (
     RefusedByPeer,
     Remembered,
 )
-from replog.node.identity_requests import RETRY_INTERVAL_S
-from replog.node.message_checks import Horizon
-from replog.node.reach import Way
+from replog.node.interface.validation import Horizon
+from replog.node.runtime.identity_requests import RETRY_INTERVAL_S
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
@@ -209,7 +209,7 @@ class SimPeers:
             host.later(ASKED_EACH_S, self.ask_back, peer)
 
     def ask_identity(self) -> None:
-        """Send a request for each open inquiry that has none in flight, as ``node.identity_requests`` does."""
+        """Send a request for each open inquiry that has none in flight, as ``node.runtime.identity_requests`` does."""
         host = self._host
         for peer in host.driver.identity_check.inquiries:
             if peer not in self._identity_requests:

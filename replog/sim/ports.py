@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from replog.errors import Damaged, StorageError, StorageFull
-from replog.node.events import (
+from replog.node.interface.events import (
     Compacted,
     Event,
     FloorInstalled,
@@ -23,7 +23,7 @@ from replog.node.events import (
     StateJobDone,
     Written,
 )
-from replog.node.jobs import BeginInstall, Flush, Job, PrepareInstall, StoreChunk
+from replog.node.interface.jobs import BeginInstall, Flush, Job, PrepareInstall, StoreChunk
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from replog.node.events import HandOver
+from replog.node.interface.events import HandOver
 from replog.paxos.ballot import NodeId, node_name
 
 from .ground import Ground

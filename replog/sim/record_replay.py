@@ -22,15 +22,15 @@ import msgspec
 
 from replog.apply.executor import Outcome
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
-from replog.node.events import Event, StateJobDone
-from replog.node.fence import Around, Jobs, Sight, fenced
-from replog.node.jobs import Job, OpenSnapshot, ReadChunk, Scrub
-from replog.node.life import Origin, begin_life
-from replog.node.ports import Ports
-from replog.node.record_contents import Contents
-from replog.node.record_format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
-from replog.node.record_lines import event_line, stands_line
-from replog.node.recording import NEWEST, OLDER
+from replog.node.assembly import Origin, begin_life
+from replog.node.interface.events import Event, StateJobDone
+from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
+from replog.node.interface.ports import Ports
+from replog.node.recording.describe import event_line, stands_line
+from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
+from replog.node.recording.interceptors import Around, Jobs, Sight, fenced
+from replog.node.recording.recorder import NEWEST, OLDER
+from replog.node.recording.redaction import Contents
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.options import PaxosOptions

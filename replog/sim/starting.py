@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.errors import SetBack, StorageError
-from replog.node.reconcile import reconcile
+from replog.node.driver.reconcile import reconcile
 from replog.paxos.ballot import node_name
 from replog.paxos.recovered_state import Recovered
 from replog.storage.log.journal.store import JournaledLogStore

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from replog.node.identity_check import UNREACHABLE_WAIT_S
+from replog.node.driver.identity_check import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
 from replog.storage.state.memory_store import MemoryStateStore
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
-from replog.node.driver import Driver
+from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.describe import describe_notice
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal

@@ -23,11 +23,11 @@ import replog
 from bench.changing import wait_until_healthy
 from bench.load.put_machine import PutMachine
 from replog.client import ask_query, ask_status
-from replog.node.clients import Clients
-from replog.node.driver import Driver
-from replog.node.long_turns import LongTurns
-from replog.node.pulse import Pulse
-from replog.node.slot_times import SlotTimes
+from replog.node.clients.registry import Clients
+from replog.node.driver.driver import Driver
+from replog.node.driver.stage_latency import SlotTimes
+from replog.node.monitoring.sampler import Pulse
+from replog.node.monitoring.slow_turns import LongTurns
 from replog.state_machine import StateView
 
 CALLERS, CONNECTIONS = 256, 16

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import trio
 
+from replog.node.monitoring.admin_source import metrics, told
 from replog.node.server import Node
-from replog.node.shown import metrics, told
 from tests.node.stage import stage
 
 KEYS = 100_000

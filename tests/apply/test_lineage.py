@@ -52,7 +52,7 @@ def received(sender: StateStore) -> StateStore:
 
 
 def taught(sender: StateStore) -> StateStore:
-    """A witness that goes on where another node is (``node.witnesses``)."""
+    """A witness that goes on where another node is (``node.state_jobs.witnesses``)."""
     records = {META_KEY: encode_meta(Meta(Slot(MIDDLE), 1_000)), BARE_KEY: b"1"}
     if genesis := sender.get_record(GENESIS_KEY):
         records[GENESIS_KEY] = genesis

@@ -15,7 +15,7 @@ from replog.apply.tracebacks import (
     TRACEBACKS_PER_WINDOW_MAX,
     TracebackLog,
 )
-from replog.node.queries import answer_query
+from replog.node.clients.queries import answer_query
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State
 from replog.storage.state.memory_store import MemoryStateStore

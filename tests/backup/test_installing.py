@@ -13,7 +13,7 @@ from crc32c import crc32c
 from replog.apply.metadata import read_meta
 from replog.backup.installing import install_backup
 from replog.errors import Damaged, Refused
-from replog.node.reconcile import reconcile
+from replog.node.driver.reconcile import reconcile
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership

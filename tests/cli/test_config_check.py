@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.node.access import USUAL_RULES
+from replog.node.interface.authorization import USUAL_RULES
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership

@@ -19,8 +19,8 @@ from replog import blocking
 from replog.client import connect
 from replog.client.arguments import count_checked
 from replog.client.members import wanted
-from replog.node.events import ChangeMembers
-from replog.node.following import why_impossible
+from replog.node.driver.peer_handler import why_impossible
+from replog.node.interface.events import ChangeMembers
 from replog.wire.client_messages import MEMBERS_MAX, Follow
 from replog.wire.codec import HEADER_BYTES, Kind, decode_payload, encode_frame
 

@@ -15,8 +15,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
-from replog.node.events import PeerMessages
-from replog.node.message_checks import check_client_messages, check_peer_messages
+from replog.node.interface.events import PeerMessages
+from replog.node.interface.validation import check_client_messages, check_peer_messages
 from replog.paxos.messages import Message
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import HEADER_BYTES, FrameError, Hello, Kind, decode_payload, encode_frame

@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from replog import ask_status, local_cluster
-from replog.node.metrics import METRICS
+from replog.node.monitoring.metrics import METRICS
 from tests.processes.conftest import network
 from tests.processes.load import MACHINE
 from tests.processes.namespaces import Network, address, namespace_cluster, run_inside

@@ -26,17 +26,17 @@ MEMBERS = "paxos/reconfiguration/change.py"
 DIVERGENCE = "paxos/replication/divergence.py"
 LOG_TIME = "paxos/replication/log_time.py"
 SESSIONS = "apply/sessions.py"
-DRIVER = "node/driver.py"
-APPLYING = "node/applying.py"
-SENDING = "node/sending.py"
-THRIFTY = "node/thrifty.py"
-STATE_JOBS = "node/state_jobs.py"
-SERVING = "node/serving.py"
-CLIENT_INBOX = "node/client_inbox.py"
-CLIENTS = "node/clients.py"
-CLIENT_READS = "node/client_reads.py"
-FOLLOWERS = "node/followers.py"
-SILENCE = "node/silence.py"
+DRIVER = "node/driver/driver.py"
+APPLYING = "node/driver/apply_queue.py"
+SENDING = "node/driver/peer_sender.py"
+THRIFTY = "node/driver/thrifty.py"
+STATE_JOBS = "node/state_jobs/scheduler.py"
+SERVING = "node/driver/client_dispatch.py"
+CLIENT_INBOX = "node/clients/inbox.py"
+CLIENTS = "node/clients/registry.py"
+CLIENT_READS = "node/clients/reads.py"
+FOLLOWERS = "node/clients/subscriptions.py"
+SILENCE = "node/driver/silence.py"
 
 _NO_PROMISE_ASSERT = Change(ACCEPTOR, "        assert ballot >= self.promise, (ballot, self.promise)  # P2\n", "")
 _NO_HELD_ASSERT = Change(
@@ -442,23 +442,23 @@ MUTANTS = (
     Mutant(
         "an empty log votes before it has tried the founders",
         19,
-        (Change("node/identity_check.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
+        (Change("node/driver/identity_check.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
     ),
     Mutant(
         "a node that is known by another incarnation votes",
         19,
-        (Change("node/identity_check.py", "        self._replica.abstain(reason)\n", ""),),
+        (Change("node/driver/identity_check.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
         "a node whose disk was set back votes",
         40,
-        (Change("node/following.py", "if had.lack_of(event.remembered):", "if False:"),),
+        (Change("node/driver/peer_handler.py", "if had.lack_of(event.remembered):", "if False:"),),
     ),
     Mutant(
         "a node votes while its memory is in doubt",
         40,
         (
-            Change("node/following.py", "if not self.doubts:\n            for", "if True:\n            for"),
+            Change("node/driver/peer_handler.py", "if not self.doubts:\n            for", "if True:\n            for"),
             Change(STANDING, " or self._is_doubted or ", " or "),
         ),
     ),
@@ -476,7 +476,7 @@ MUTANTS = (
     Mutant(
         "the log is compacted before the state is durable",
         20,
-        (Change("node/driver.py", "min(self.applier.durable_through,", "min(self.applier.applied_through,"),),
+        (Change("node/driver/driver.py", "min(self.applier.durable_through,", "min(self.applier.applied_through,"),),
     ),
     Mutant(
         "a diverged state is never told",
@@ -589,13 +589,13 @@ MUTANTS = (
         0,
         (
             Change(
-                "node/clients.py",
+                "node/clients/registry.py",
                 "                self._routes[submission.key] = link\n",
                 "                self._routes[submission.key] = link\n"
                 '                self._routes[getattr(submission, "session", 0)] = link\n',
             ),
             Change(
-                "node/clients.py",
+                "node/clients/registry.py",
                 "            link = routes.get(key)\n",
                 '            link = routes.get(getattr(message, "session", None), routes.get(key))\n',
             ),
@@ -617,7 +617,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "node/clients.py",
+                "node/clients/registry.py",
                 "keys is not None and (routed is None or",
                 "keys is not None and (True or",
             ),
@@ -664,7 +664,7 @@ MUTANTS = (
     Mutant(
         "a restart believes its acceptances below a received state",
         13,
-        (Change("node/reconcile.py", "if installed_through > recovered.compacted_through:", "if False:"),),
+        (Change("node/driver/reconcile.py", "if installed_through > recovered.compacted_through:", "if False:"),),
     ),
     Mutant(
         "an acceptance is written below the floor of a state that is being installed",
@@ -939,7 +939,7 @@ MUTANTS = (
         17,
         (
             Change(
-                "node/driver.py",
+                "node/driver/driver.py",
                 "if self.clients.reads.are_ready() and not self.applier.is_inside_slot:",
                 "if self.clients.reads.are_ready():",
             ),
@@ -1440,7 +1440,7 @@ MUTANTS = (
     Mutant(
         "a follower without clients gathers for ever",
         0,
-        (Change("node/gathering.py", "now_s < self._until_s and ", ""),),
+        (Change("node/driver/gathering.py", "now_s < self._until_s and ", ""),),
     ),
     Mutant(
         "what has gathered asks for no turn",
@@ -1451,7 +1451,7 @@ MUTANTS = (
     Mutant(
         "slots gather while a client waits",
         0,
-        (Change("node/gathering.py", " and not self._clients", ""),),
+        (Change("node/driver/gathering.py", " and not self._clients", ""),),
         tests=("tests/node/test_gathering.py",),
     ),
     Mutant(
@@ -1463,7 +1463,7 @@ MUTANTS = (
     Mutant(
         "a peer is spared for longer though nothing is chosen without it",
         0,
-        (Change("node/thrifty.py", " and self._is_chosen(Slot(slot - 1))", ""),),
+        (Change("node/driver/thrifty.py", " and self._is_chosen(Slot(slot - 1))", ""),),
         tests=("tests/node/test_thrift.py",),
     ),
     Mutant(
@@ -1474,7 +1474,11 @@ MUTANTS = (
     Mutant(
         "a full disk keeps the only state to itself",
         0,
-        (Change("node/kept_snapshots.py", "self.are_harmless = not self._kept", "self.are_harmless = False"),),
+        (
+            Change(
+                "node/state_jobs/open_snapshots.py", "self.are_harmless = not self._kept", "self.are_harmless = False"
+            ),
+        ),
     ),
     Mutant(
         "a state that does not come is waited for though a log has what is missing",

@@ -13,7 +13,7 @@ PROMISES = "paxos/replication/promises.py"
 STANDING = "paxos/shared/local_state.py"
 ROLES = "paxos/roles.py"
 MEMBERS = "paxos/reconfiguration/change.py"
-DRIVER = "node/driver.py"
+DRIVER = "node/driver/driver.py"
 RETENTION = "paxos/catch_up/retention.py"
 PREFLIGHT = "paxos/reconfiguration/preflight.py"
 
@@ -144,7 +144,9 @@ MUTANTS = (
         0,
         (
             Change(
-                "node/following.py", "        self.reach.follow(self._replica.membership)\n        self._tell()\n", ""
+                "node/driver/peer_handler.py",
+                "        self.reach.follow(self._replica.membership)\n        self._tell()\n",
+                "",
             ),
         ),
     ),
@@ -156,7 +158,7 @@ MUTANTS = (
     Mutant(
         "who has stayed at one node does not hear of newcomers",
         0,
-        (Change("node/notices.py", "for link in clients.links:", "for link in ():"),),
+        (Change("node/driver/notices.py", "for link in clients.links:", "for link in ():"),),
         tests=("tests/node/test_members.py",),
     ),
     Mutant(
@@ -243,7 +245,7 @@ MUTANTS = (
     Mutant(
         "who was cut off refuses all that came since",
         0,
-        (Change("node/reach.py", " or version > self._membership.version)", ")"),),
+        (Change("node/interface/address_book.py", " or version > self._membership.version)", ")"),),
         tests=("tests/node/test_reach.py",),
     ),
     Mutant(
@@ -251,7 +253,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "node/serving.py",
+                "node/driver/client_dispatch.py",
                 "self._status_asked.append((link, message))",
                 "clients.attempt(link, self._say_report, link, message, {})",
             ),

@@ -11,8 +11,10 @@ import structlog
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submissions import Commands, OpenSession, session_key
-from replog.node.access import ALL_ROLES, Role
-from replog.node.events import (
+from replog.node.assembly import Origin, begin_life
+from replog.node.interface.address_book import Way
+from replog.node.interface.authorization import ALL_ROLES, Role
+from replog.node.interface.events import (
     ClientMessages,
     ClientOpened,
     PeerMessages,
@@ -20,11 +22,9 @@ from replog.node.events import (
     SlotsRead,
     StateJobDone,
 )
-from replog.node.fence import Around
-from replog.node.jobs import Job
-from replog.node.life import Origin, begin_life
-from replog.node.ports import Ports
-from replog.node.reach import Way
+from replog.node.interface.jobs import Job
+from replog.node.interface.ports import Ports
+from replog.node.recording.interceptors import Around
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite, ReadSlots

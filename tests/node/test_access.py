@@ -13,10 +13,12 @@ import replog
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
 from replog.net.link import Link
-from replog.node import admission, following, links
-from replog.node.access import ALL_ROLES, GIVEN, ROLE_OF, Role, Rules, roles_of, rules_checked
-from replog.node.events import ChangeMembers, ClientMessages
-from replog.node.following import why_impossible
+from replog.node.driver import peer_handler
+from replog.node.driver.peer_handler import why_impossible
+from replog.node.interface.authorization import ALL_ROLES, GIVEN, ROLE_OF, Role, Rules, roles_of, rules_checked
+from replog.node.interface.events import ChangeMembers, ClientMessages
+from replog.node.runtime import handshake
+from replog.node.transport import transport
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member as Described
 from replog.paxos.messages import Message
@@ -195,7 +197,7 @@ def test_members_that_there_can_not_be_are_looked_at_behind_the_role(
         looked_at.append(asked)
         return why_impossible(asked)
 
-    monkeypatch.setattr(following, "why_impossible", look)
+    monkeypatch.setattr(peer_handler, "why_impossible", look)
     cluster = Drivers()
     leader = cluster.leader()
     asked = ChangeMembersRequest(1, (NodeId(1), NodeId(2), NodeId(3)), described=(member,))
@@ -318,8 +320,8 @@ def proved(monkeypatch: pytest.MonkeyPatch) -> list[Principal]:
             super().__init__(*arguments, **named)
             self.principal = who[0]
 
-    monkeypatch.setattr(links, "Link", Proved)
-    monkeypatch.setattr(admission, "is_encrypted", lambda _config: True)
+    monkeypatch.setattr(transport, "Link", Proved)
+    monkeypatch.setattr(handshake, "is_encrypted", lambda _config: True)
     return who
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import replog
 from replog.config import ReplicaConfig
 from replog.embedding import EmbeddedReplica
-from replog.node.events import ChangeMembers
+from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
 from replog.storage.datadir.inspection import inspect

@@ -10,11 +10,11 @@ import pytest
 from replog.apply.outcomes import SessionOpened, SubmissionRefused
 from replog.apply.submissions import CloseSession, OpenSession, session_key
 from replog.errors import Lacking
-from replog.node.access import Role
-from replog.node.clients import SESSIONS_A_LINK_MAX
-from replog.node.events import ClientMessages, PeerMessages
-from replog.node.jobs import Flush, Scrub
-from replog.node.serving import HAND_OVER_INTERVAL_S
+from replog.node.clients.registry import SESSIONS_A_LINK_MAX
+from replog.node.driver.client_dispatch import HAND_OVER_INTERVAL_S
+from replog.node.interface.authorization import Role
+from replog.node.interface.events import ClientMessages, PeerMessages
+from replog.node.interface.jobs import Flush, Scrub
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, Slot
 from replog.paxos.messages import Heartbeat, HeartbeatReply
 from replog.state_machine import Command, State, StateMachine, StateView

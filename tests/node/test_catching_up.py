@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from replog.node.catching_up import STEP_IDLES_MAX, CatchingUp
+from replog.node.state_jobs.log_retention import STEP_IDLES_MAX, CatchingUp
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.shared.peers import Peer
 

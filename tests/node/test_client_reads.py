@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
-from replog.node.access import Caller
-from replog.node.client_link import ClientLink, NodePosition
-from replog.node.client_reads import ANSWERS_BYTES_MAX, ClientReads
-from replog.node.shares import Kept
+from replog.node.clients.quotas import Kept
+from replog.node.clients.reads import ANSWERS_BYTES_MAX, ClientReads
+from replog.node.interface.authorization import Caller
+from replog.node.interface.client_link import ClientLink, NodePosition
 from replog.wire.client_messages import Query
 
 COUNT = 1_000

@@ -15,11 +15,11 @@ from replog.apply.outcomes import Replies
 from replog.apply.submissions import OpenSession, session_key
 from replog.errors import Damaged, StorageError, error_text
 from replog.net.link import Link
-from replog.node.access import ALL_ROLES, Caller
-from replog.node.client_link import ClientLink
-from replog.node.clients import Clients
-from replog.node.queries import answer_query
-from replog.node.shares import Kept
+from replog.node.clients.queries import answer_query
+from replog.node.clients.quotas import Kept
+from replog.node.clients.registry import Clients
+from replog.node.interface.authorization import ALL_ROLES, Caller
+from replog.node.interface.client_link import ClientLink
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.state_machine import StateView

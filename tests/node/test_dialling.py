@@ -9,9 +9,9 @@ import structlog
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from replog.node.dialling import Dialling
-from replog.node.link_notes import LinkNotes
-from replog.node.reach import Way
+from replog.node.interface.address_book import Way
+from replog.node.transport.dialer import Dialling
+from replog.node.transport.link_log import LinkNotes
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
 

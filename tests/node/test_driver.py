@@ -13,8 +13,10 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
-from replog.node.driver import Driver
-from replog.node.events import (
+from replog.node.clients.subscriptions import LEADERLESS_S_MAX
+from replog.node.driver.client_dispatch import Serving
+from replog.node.driver.driver import Driver
+from replog.node.interface.events import (
     ClientMessages,
     HandOver,
     PeerMessages,
@@ -23,9 +25,7 @@ from replog.node.events import (
     StateJobDone,
     StopApplying,
 )
-from replog.node.followers import LEADERLESS_S_MAX
-from replog.node.jobs import BeginInstall, PrepareInstall, ReadChunk, StoreChunk
-from replog.node.serving import Serving
+from replog.node.interface.jobs import BeginInstall, PrepareInstall, ReadChunk, StoreChunk
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import ReceivedChunk
 from replog.paxos.messages import (

@@ -23,8 +23,8 @@ from replog import blocking
 from replog.client import Receipt
 from replog.config import ReplicaConfig
 from replog.errors import CommandFailed, ConfigError, Lacking, MemberRemoved, Refused, StorageError, Unavailable
-from replog.node.recording import Recorder
-from replog.node.state_jobs import StateJobs
+from replog.node.recording.recorder import Recorder
+from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.record_replay import replay_record

@@ -17,7 +17,7 @@ import trio
 
 from replog.apply.compatibility import machine_terms
 from replog.net.link import Link, LinkClosed
-from replog.node.message_checks import (
+from replog.node.interface.validation import (
     DESCRIBED_MAX,
     ROUNDS_AHEAD_MAX,
     SLOTS_AHEAD_MAX,

@@ -8,9 +8,9 @@ from typing import Any, cast
 import pytest
 
 from replog.apply.metadata import Restored
-from replog.node.access import Caller
-from replog.node.client_link import ClientLink, NodePosition
-from replog.node.followers import Followers
+from replog.node.clients.subscriptions import Followers
+from replog.node.interface.authorization import Caller
+from replog.node.interface.client_link import ClientLink, NodePosition
 from replog.paxos.ballot import BALLOT_ZERO, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.client_messages import REPLACED, Entries, Follow, RequestRefused

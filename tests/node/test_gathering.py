@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from replog.node.events import ClientClosed, ClientMessages, PeerClosed, SlotAwaited, StopApplying
-from replog.node.gathering import GATHERED_BYTES_MAX, SHORT_TURN_S
+from replog.node.driver.gathering import GATHERED_BYTES_MAX, SHORT_TURN_S
+from replog.node.interface.events import ClientClosed, ClientMessages, PeerClosed, SlotAwaited, StopApplying
 from replog.node.settings import NodeOptions
 from replog.state_machine import Command, State
 from replog.wire.client_messages import Query, QueryAnswers

@@ -9,10 +9,10 @@ import pytest
 import structlog
 from crc32c import crc32c
 
-from replog.node.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
-from replog.node.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
-from replog.node.reach import Reach
-from replog.node.reconcile import reconcile
+from replog.node.driver.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.driver.reconcile import reconcile
+from replog.node.interface.address_book import Reach
+from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replog.node.link_notes import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkNotes
+from replog.node.transport.link_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkNotes
 from replog.paxos.ballot import NodeId
 
 

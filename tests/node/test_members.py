@@ -14,7 +14,7 @@ import trio
 from replog.client import Client, Members, decode_entry
 from replog.errors import ChangeRefused, MemberRemoved
 from replog.joining import join_directory, rejoin_directory
-from replog.node.events import ChangeMembers
+from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from replog.joining import join_directory
-from replog.node.events import ChangeMembers
-from replog.node.following import Following
-from replog.node.sending import Sending
+from replog.node.driver.peer_handler import Following
+from replog.node.driver.peer_sender import Sending
+from replog.node.interface.events import ChangeMembers
 from replog.paxos.effects import NoChange
 
 from .stage import DEADLINE_S, stage

@@ -17,14 +17,14 @@ import pytest
 import trio
 
 from replog.histogram import Histogram
-from replog.node import metrics as metrics_module
-from replog.node import pulse
-from replog.node import report as report_module
 from replog.node.event_memory import EventMemory
-from replog.node.exposition import BOUNDS_US, Family, exposition
-from replog.node.health import live_checks, ready_checks
-from replog.node.metrics import METRICS
-from replog.node.shown import metrics, told
+from replog.node.monitoring import metrics as metrics_module
+from replog.node.monitoring import sampler
+from replog.node.monitoring import status as report_module
+from replog.node.monitoring.admin_source import metrics, told
+from replog.node.monitoring.health import live_checks, ready_checks
+from replog.node.monitoring.metrics import METRICS
+from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
 from replog.paxos.effects import LogWrite
 from replog.paxos.roles import ReplicaStatistics
 from replog.storage.log.group_commit import WriterStatistics
@@ -205,8 +205,8 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
 
 async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that gets slow does not hide behind what it did before, nor is it called slow for ever."""
-    monkeypatch.setattr(pulse, "PULSE_S", 0.02)
-    monkeypatch.setattr(pulse, "SYNC_SPANS", 2)
+    monkeypatch.setattr(sampler, "PULSE_S", 0.02)
+    monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         member, write = cluster[1], cluster[1].log.write
 

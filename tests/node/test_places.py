@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog.net.link import Link
-from replog.node.places import PlaceCount, Places, count_places
+from replog.node.transport.connection_limits import PlaceCount, Places, count_places
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import VISITOR_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal

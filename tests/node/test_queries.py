@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from replog.apply.applier import Applier
-from replog.node.queries import answer_query
+from replog.node.clients.queries import answer_query
 from replog.state_machine import StateView
 from replog.storage.state.memory_store import MemoryStateStore
 from tests.apply.running import Machine

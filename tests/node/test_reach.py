@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from replog.node.reach import SECOND_S, Reach, Way
+from replog.node.interface.address_book import SECOND_S, Reach, Way
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
 

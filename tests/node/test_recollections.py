@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 
 from replog.errors import SetBack
 from replog.net.rpc import Answer, ask
-from replog.node.driver import Driver
+from replog.node.driver.driver import Driver
+from replog.node.driver.peer_handler import Following
 from replog.node.event_log import SteadyLog
-from replog.node.events import Event, PeerOpened, Remembered
-from replog.node.following import Following
-from replog.node.reach import Way
-from replog.node.recollections import ASKED_EACH_S, TOLD_EACH_S, Recollections
+from replog.node.interface.address_book import Way
+from replog.node.interface.events import Event, PeerOpened, Remembered
+from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Recollections
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.watermark import NO_MEMORY, Memory

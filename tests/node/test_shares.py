@@ -9,9 +9,9 @@ import pytest
 
 from replog.apply.outcomes import Replies, SubmissionRefused
 from replog.apply.submissions import Commands, OpenSession, session_key
-from replog.node.events import ClientMessages
-from replog.node.shares import BURST_S, Kept, Rates
-from replog.node.turns import TURN_COST, Turns
+from replog.node.clients.fair_queue import TURN_COST, Turns
+from replog.node.clients.quotas import BURST_S, Kept, Rates
+from replog.node.interface.events import ClientMessages
 from replog.wire.client_messages import (
     ChangeMembersRequest,
     ClientMessage,

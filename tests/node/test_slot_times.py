@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from replog.client import ClientOptions, connect
-from replog.node.slot_times import SLOW_FOR_MS, SLOW_KEPT, SlotTimes, Slowest
+from replog.node.driver.stage_latency import SLOW_FOR_MS, SLOW_KEPT, SlotTimes, Slowest
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.status import SlowSlot

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from replog.node.state_askers import SAVERS_MAX, Askers, SendPiece
+from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, Askers, SendPiece
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from replog.errors import StorageFull
-from replog.node.events import PeerMessages, StateJobDone
-from replog.node.jobs import Flush
+from replog.node.interface.events import PeerMessages, StateJobDone
+from replog.node.interface.jobs import Flush
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.storage.state.interface import BARE_KEY
 from replog.storage.state.memory_store import MemorySnapshot

@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from replog.node import threads
-from replog.node.threads import in_thread
+from replog.node.runtime import threads
+from replog.node.runtime.threads import in_thread
 
 from .stage import DEADLINE_S
 
@@ -19,7 +19,7 @@ PROGRAM = """
 import os, threading
 import trio
 import trio.testing
-from replog.node.threads import in_thread
+from replog.node.runtime.threads import in_thread
 
 may_end = threading.Event()
 

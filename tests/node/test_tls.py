@@ -28,8 +28,8 @@ from replog.net.dial import connected_socket, dial, greet
 from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.rpc import ask
 from replog.net.tls.credentials import Credentials, TlsOptions
-from replog.node.access import Role
-from replog.node.trust import TLS_ONLY
+from replog.node.interface.authorization import Role
+from replog.node.transport.authentication import TLS_ONLY
 from replog.storage.datadir.format import format_directory
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame

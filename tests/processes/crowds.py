@@ -26,7 +26,7 @@ from replog import LocalCluster, local_cluster
 from replog.apply.submissions import OpenSession, session_key
 from replog.client import ask_status
 from replog.errors import ReplogError
-from replog.node.clients import SESSIONS_A_LINK_MAX
+from replog.node.clients.registry import SESSIONS_A_LINK_MAX
 from replog.paxos.ballot import parse_node
 from replog.wire.client_messages import Query, Submit
 from replog.wire.codec import HEADER_BYTES, Hello, Kind, encode_frame

@@ -17,7 +17,7 @@ from crc32c import crc32c
 
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, Submission, decode_submission
-from replog.node.events import PeerMessages
+from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions
 from replog.paxos import messages as message_types
 from replog.paxos.ballot import ERA_ROUNDS, Ballot, NodeId, Slot, node_name

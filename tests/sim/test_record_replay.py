@@ -18,12 +18,12 @@ from replog.apply.submissions import Commands, decode_submission
 from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError
-from replog.node import recording
-from replog.node.applying import Applying
-from replog.node.events import ClientMessages, Event, LogFull, PeerMessages
-from replog.node.record_contents import Contents
-from replog.node.record_format import MAGIC, Applied, Beginning, Call, Put, Turn, encode_frame, read_frames
-from replog.node.recording import Recorder
+from replog.node.driver.apply_queue import Applying
+from replog.node.interface.events import ClientMessages, Event, LogFull, PeerMessages
+from replog.node.recording import recorder as recording
+from replog.node.recording.format import MAGIC, Applied, Beginning, Call, Put, Turn, encode_frame, read_frames
+from replog.node.recording.recorder import Recorder
+from replog.node.recording.redaction import Contents
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Promise, SnapshotChunk
@@ -335,7 +335,7 @@ def test_a_record_that_can_not_be_written_is_let_go(tmp_path: Path, monkeypatch:
         left[0] -= 1
         return write(descriptor, data) if left[0] > 0 else write(descriptor, data[:7])
 
-    monkeypatch.setattr("replog.node.recording.os.write", fill)
+    monkeypatch.setattr("replog.node.recording.recorder.os.write", fill)
     path = record_lives(tmp_path)[0]
     told = replayed(path)
     assert told.difference is None

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from replog.errors import Refused
-from replog.node.witnesses import is_misplaced
+from replog.node.state_jobs.witnesses import is_misplaced
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership

@@ -13,7 +13,7 @@ import trio
 from replog.backup.recovering import RecoveryPlan, write_plan
 from replog.backup.taking import take_backup
 from replog.errors import Refused
-from replog.node.recording import Recorder
+from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import Slot
 from replog.storage.files.atomic import replaceable
 

@@ -17,7 +17,7 @@ import structlog
 from replog.apply.applier import Applier
 from replog.config import NodeOptions
 from replog.errors import Damaged, StorageError
-from replog.node.state_jobs import StateJobs
+from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import SnapshotChunk
 from replog.storage.lmdb.read_only import pinned

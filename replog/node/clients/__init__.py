@@ -1,0 +1,1 @@
+"""Per-client queues, quotas, reads and subscriptions on a node (sans-IO)."""

@@ -1,0 +1,358 @@
+"""Takes what clients ask to whoever does it: submissions and reads to the core, the rest to ``clients``.
+
+Whoever lacks the role for something is told so (``access``), and so is who asks for more than his rate (``shares``). A
+frame may hold more than a turn has time for; what is left of it waits until other clients have been served.
+
+Never: let what goes wrong for one client reach another.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+
+from replog.apply.metadata import Safe
+from replog.apply.outcomes import SessionGone, SubmissionRefused
+from replog.apply.submissions import CloseSession, Commands, Submission
+from replog.node.clients.audit import Audit
+from replog.node.clients.inbox import ClientEvent, ClientInbox
+from replog.node.clients.quotas import Kept, Rates
+from replog.node.clients.refusals import REASONS, lacking, refusal_of
+from replog.node.clients.registry import Clients
+from replog.node.clients.submission_queue import Intake
+from replog.node.event_log import EventLog
+from replog.node.interface.authorization import Caller
+from replog.node.interface.client_link import ClientLink
+from replog.node.interface.events import ChangeMembers, ClientClosed, ClientMessages, ClientOpened
+from replog.node.interface.ports import ClientPort
+from replog.node.settings import NodeOptions
+from replog.node.state_jobs.scheduler import StateJobs
+from replog.node.state_jobs.snapshot_requests import SendPiece
+from replog.node.state_jobs.witnesses import REASON
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.effects import NoHandOver, Refusal
+from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
+from replog.wire.client_messages import (
+    NO_STATE,
+    NOT_ALLOWED,
+    STATUS_PARTS,
+    ChangeMembersAnswer,
+    ChangeMembersRequest,
+    ClientMessage,
+    FetchState,
+    Follow,
+    NoteSafe,
+    Ping,
+    Pong,
+    Query,
+    Status,
+    StatusRequest,
+    Submit,
+    TransferAnswer,
+    TransferRequest,
+    admit,
+)
+
+from .peer_handler import Following
+
+HAND_OVER_INTERVAL_S = 1.0
+"""At somebody's word a node hands over so often at most: each time costs all clients an election's moment."""
+_LOOKS_AT_THE_CLOCK_EVERY = 4
+"""Messages; each costs some microseconds."""
+_TOO_FAST = "{} asks for more than tenant_commands_per_s_max or tenant_bytes_per_s_max of [node] lets it; send less"
+
+
+class Serving:
+    """All clients' messages.
+
+    Parameters
+    ----------
+    status: what the node says of itself, as JSON; of the part that is asked for.
+    kept: what is kept for each client.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        following: Following,
+        clients: Clients,
+        client_port: ClientPort,
+        jobs: StateJobs,
+        options: NodeOptions,
+        status: Callable[[str], bytes],
+        log: EventLog,
+        kept: Kept,
+    ) -> None:
+        self._replica = replica
+        self._following = following
+        self._clients = clients
+        self._client_port = client_port
+        self._jobs = jobs
+        self._options = options
+        self._status = status
+        self._status_asked: list[tuple[ClientLink, StatusRequest]] = []
+        self._log = log
+        self._kept = kept
+        self._audit = Audit(log)
+        self._rates = Rates(options.tenant_commands_per_s_max, options.tenant_bytes_per_s_max)
+        self._intake = Intake(replica, kept, self._give)
+        self._handed_over_s = -math.inf
+        self._inbox = ClientInbox(kept)
+        self._callers: dict[int, Caller] = {}
+        self.submissions = 0
+        self.refusals: Counter[str] = Counter()
+        """Submissions that were not taken, by the code of the reason."""
+        self.reads = self.reads_stale = 0
+        """Linearizable ones that were taken, and those by this node's own state."""
+
+    def sizes(self) -> list[Size]:
+        return [Size("reads under way", self._clients.reads.under_way, self._replica.options.reads_waiting_max)]
+
+    # --- whose turn it is to be read ---
+
+    def held_up_s(self, client: int, now_s: float) -> float:
+        """For how long not to read a client, who has more here than his share or comes faster than he may; infinite:
+        until a turn has made room."""
+        tenant = self._inbox.tenants.get(client, client)
+        if self._kept.is_too_much(tenant):
+            return math.inf
+        if self._replica.submissions_waiting > self._replica.options.queue_submissions_max // 2:
+            return math.inf
+        return self._rates.debt_s(tenant, now_s) if self._rates.are_limited else 0.0
+
+    # --- events ---
+
+    def is_awaited(self) -> bool:
+        """Whether something of a client waits that can be done."""
+        return self._inbox.waiting.count > 0 or self._intake.is_due()
+
+    def put(self, event: ClientEvent) -> None:
+        """A client did something; ``serve`` looks at it."""
+        self._inbox.put(event)
+
+    def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
+        """Look at what waits until the turn ``is_over``, and at something in any case."""
+        inbox, self._audit.now_s = self._inbox, now_s
+        while inbox.waiting.count:
+            match inbox.take():
+                case ClientMessages() as event:
+                    rest = self._on_messages(event, is_over, now_s)
+                    if rest:
+                        inbox.put_back(ClientMessages(event.client, rest))
+                case ClientOpened() as event:
+                    self._on_opened(event)
+                case ClientClosed(client):
+                    self._on_closed(client)
+            if inbox.waiting.count and is_over():
+                break
+        self._intake.go_on(now_s)
+        if self._clients.followers.are_any:
+            self._clients.followers.send_away(now_s)
+
+    def _on_opened(self, event: ClientOpened) -> None:
+        link = self._client_port.find(event.client)
+        if link is not None:
+            self._callers[event.client] = Caller(link, event.name, event.roles)
+            self._clients.open(link)
+
+    def _on_closed(self, client: int) -> None:
+        caller = self._callers.pop(client, None)
+        if caller is not None:
+            self._clients.close(caller.link)
+
+    def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
+        """Returns what the turn had no time for; nothing, where nobody hears what comes of the rest."""
+        caller = self._callers.get(event.client)
+        if caller is None:
+            return []
+        messages = event.messages if caller.may_all else self._permitted(caller, event.messages)
+        for position, message in enumerate(messages, 1):
+            if type(message) is Submit:
+                self._submit(caller, message, now_s)
+            else:
+                self._answer(caller, message, now_s)
+            if position % _LOOKS_AT_THE_CLOCK_EVERY:
+                continue
+            if caller.link.is_closed:
+                self._on_closed(event.client)  # so that what else it has sent is dropped, too
+                return []
+            if is_over() and position < len(messages):
+                return messages[position:]
+        return []
+
+    def _answer(self, caller: Caller, message: ClientMessage, now_s: float) -> None:
+        link, clients = caller.link, self._clients
+        match message:
+            case Query():
+                self._query(caller, message, now_s)
+            case Ping():
+                clients.say(link, Pong(message.nonce))
+            case Follow():
+                clients.attempt(link, clients.followers.follow, caller, message, self._options.follow_credit_max)
+            case StatusRequest():
+                self._status_asked.append((link, message))
+            case TransferRequest():
+                self._transfer(caller, message, now_s)
+            case ChangeMembersRequest():
+                self._change_members(caller, message)
+            case FetchState() if not self._jobs.has_state:
+                clients.say(link, refusal_of(message, NO_STATE, REASON))
+            case FetchState():
+                self._audit.on_state_read(caller)
+                self._jobs.send(SendPiece(link, message.snapshot, message.position))
+            case NoteSafe():
+                self._jobs.note_safe(Safe(message.backup_time_ms, Slot(message.archived_through)))
+                clients.say(link, Pong(message.request))
+
+    def let_go_of_idle(self, now_s: float) -> None:
+        """A client that says nothing for long may be gone without a word; it connects again when it has something."""
+        for link in self._clients.idle_links(now_s - self._options.idle_timeout_s, now_s):
+            self._log.info("client_idle", other=link.peer_address)
+            link.close()
+
+    # --- what is not done ---
+
+    def _permitted(self, caller: Caller, messages: list[ClientMessage]) -> list[ClientMessage]:
+        """Those that the caller has the role for; to the others he hears a refusal."""
+        permitted: list[ClientMessage] = []
+        for message in messages:
+            if caller.may(message) or self._is_end(caller, message):
+                permitted.append(message)
+            else:
+                self._refuse(caller, message, NOT_ALLOWED, lacking(caller, message))
+        return permitted
+
+    def _is_end(self, caller: Caller, message: ClientMessage) -> bool:
+        """Whether it ends a session of which this node knows what became. That takes its secret and no role: who lost
+        his role would never learn what became of his last command."""
+        submission = admit(message, caller.name) if isinstance(message, Submit) else None
+        return isinstance(submission, CloseSession) and self._jobs.is_open(submission) is not None
+
+    def _refuse(self, caller: Caller, message: ClientMessage, code: str, reason: str) -> None:
+        self.refusals[code] += type(message) is Submit
+        self._audit.on_refused(caller, type(message).__name__, reason)
+        self._clients.say(caller.link, refusal_of(message, code, reason))
+
+    def _is_too_fast(self, caller: Caller, message: Submit | Query, count: int, now_s: float) -> bool:
+        """Whether the caller is above his rate, which he then hears."""
+        if not self._rates.are_limited:
+            return False
+        size = len(message.submission) if isinstance(message, Submit) else sum(map(len, message.requests))
+        if self._rates.take(caller.tenant, count, size, now_s):
+            return False
+        self._refuse(caller, message, Refusal.OVERLOADED.value, _TOO_FAST.format(caller.who))
+        return True
+
+    # --- messages ---
+
+    def _submit(self, caller: Caller, message: Submit, now_s: float) -> None:
+        self.submissions += 1
+        submission = admit(message, caller.name)
+        if isinstance(submission, SubmissionRefused):
+            self.refusals[submission.code] += 1
+            self._audit.on_refused(caller, "Submit", submission.reason)
+            self._clients.say(caller.link, submission)
+            return
+        if isinstance(submission, CloseSession) and self._jobs.is_open(submission) is False:
+            self._clients.on_submit(caller.link, message, submission, None)
+            self._clients.on_outcomes([(submission.key, SessionGone(submission.session), 0)])
+            return  # so nobody fills the log with ends of sessions that there never were
+        count = len(submission.payloads) if isinstance(submission, Commands) else 1
+        if not self._is_too_fast(caller, message, count, now_s):
+            self._intake.put(caller, message, submission, count)
+
+    def _give(self, caller: Caller, message: Submit, submission: Submission) -> None:
+        """To the core."""
+        link = caller.link
+        if self._replica.is_leading and not self._clients.may_submit(link, submission.key):
+            refusal: Refusal | None = Refusal.OVERLOADED
+        else:
+            refusal = self._replica.submit(message.submission, frees_room=isinstance(submission, CloseSession))
+        if refusal is not None:
+            self.refusals[refusal.value] += 1
+        self._clients.attempt(link, self._clients.on_submit, link, message, submission, refusal)
+
+    def _query(self, caller: Caller, message: Query, now_s: float) -> None:
+        reads = self._clients.reads
+        if self._is_too_fast(caller, message, max(1, len(message.requests)), now_s):
+            return
+        if message.is_stale and not self._jobs.has_state:
+            self._clients.say(caller.link, refusal_of(message, NO_STATE, REASON))
+            self._clients.say_not_leader(caller.link)
+            return
+        if message.is_stale:
+            self.reads_stale += len(message.requests)
+            reads.answer_soon(caller, message)
+            return
+        replica = self._replica
+        is_full = replica.is_leading and reads.under_way >= replica.options.reads_waiting_max
+        read_id = reads.begin(caller, message, now_s)
+        refusal = Refusal.OVERLOADED if is_full else replica.read(read_id)
+        if refusal is None:
+            self.reads += len(message.requests)
+        else:
+            reads.refuse(read_id, refusal)
+
+    def say_status(self) -> None:
+        """At the end of a turn: before, the core may know of members, or of a leader, that the rest has yet to follow.
+
+        Each report is made once, however many ask: it takes longer than anything else that is asked.
+        A membership change that this turn saw chosen is audited first, so no client sees an unaudited change here.
+        """
+        if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
+            self._audit.on_change_chosen()
+        if not self._status_asked:
+            return
+        asked, self._status_asked = self._status_asked, []
+        reports: dict[str, bytes] = {}
+        for link, message in asked:
+            self._clients.attempt(link, self._say_report, link, message, reports)
+
+    def _say_report(self, link: ClientLink, message: StatusRequest, reports: dict[str, bytes]) -> None:
+        part = message.part if message.part in STATUS_PARTS else ""
+        if part not in reports:
+            reports[part] = self._status(part)
+        self._clients.say(link, Status(message.request, reports[part]), len(reports[part]))
+
+    def _is_leaders(self, caller: Caller, message: TransferRequest | ChangeMembersRequest) -> bool:
+        """Whether this node leads; if not, the client hears that nothing was done, and who leads."""
+        if not self._replica.is_leading:
+            self._clients.say(caller.link, refusal_of(message, Refusal.NOT_LEADER.value, REASONS[Refusal.NOT_LEADER]))
+            self._clients.say_not_leader(caller.link)
+        return self._replica.is_leading
+
+    def _transfer(self, caller: Caller, message: TransferRequest, now_s: float) -> None:
+        if not self._is_leaders(caller, message):
+            return
+        target = NodeId(message.target) if message.target else None
+        refusal = None if target == self._replica.node else self._hand_over(target, now_s)
+        reason, may_pass = (refusal.reason, refusal.may_pass) if refusal else ("", False)
+        self._audit.on_asked(caller, "transfer_leadership", reason, to=node_name(target) if target else "anybody")
+        self._clients.say(caller.link, TransferAnswer(message.request, refusal is None, reason, may_pass))
+
+    def _change_members(self, caller: Caller, message: ChangeMembersRequest) -> None:
+        if not self._is_leaders(caller, message):
+            return
+        version = self._replica.membership.version
+        asked = ChangeMembers(message.voters, message.learners, message.if_version or None, message.described)
+        refusal = self._following.change(asked, is_dry_run=message.is_dry_run)
+        if refusal is not None:
+            told = ChangeMembersAnswer(message.request, version, refusal.code.value, refusal.reason, refusal.may_pass)
+        else:
+            told = ChangeMembersAnswer(message.request, version + (not message.is_dry_run))
+        if not message.is_dry_run:
+            if refusal is None:
+                self._audit.on_change_proposed(caller, told.version)
+            else:
+                self._audit.on_refused(caller, "change_members", told.reason)
+        self._clients.say(caller.link, told)
+
+    def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:
+        if now_s < self._handed_over_s + HAND_OVER_INTERVAL_S:
+            return NoHandOver("leadership was moved a moment ago", may_pass=True)
+        refusal = self._replica.transfer_leadership(target)
+        if refusal is None:
+            self._handed_over_s = now_s
+        return refusal

@@ -1,0 +1,156 @@
+"""Detection of a reformatted node: one whose data directory was wiped and formatted again under its old id (P9).
+
+Such a node looks like a new founder to itself. Only its peers can tell, because each remembers the incarnation under
+which it first met the node. So the node asks them in two situations:
+
+- It starts as a founder with an empty log. It does not vote until it has tried every other founder.
+- A peer refuses a link. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
+
+This module makes the decisions and does no I/O. ``identity_requests`` sends the requests in production, and
+``sim.peer_links`` sends them in the simulator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+
+from replog.node.event_log import EventLog
+from replog.node.interface.address_book import Reach
+from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
+from replog.node.interface.ports import LogPort
+from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
+from replog.paxos.replica import Replica
+from replog.paxos.shared.peers import GUESTS_MAX
+
+UNREACHABLE_WAIT_S: Final = 3.0
+"""How long a founder that accepts no connection is tried. A member that joined later dials within this time."""
+UNRESPONSIVE_WAIT_S: Final = 15.0
+"""How long a peer that accepts connections but does not answer is tried. It may be paused and hold the only copy."""
+REFORMATTED: Final = "its directory was formatted anew"
+"""The prefix of the reason to abstain that is stored in the log."""
+
+
+@attrs.frozen
+class Inquiry:
+    """A peer that has to be asked.
+
+    Attributes:
+        addresses: Where to ask.
+        since_s: When the inquiry began, in monotonic seconds.
+        blocks_vote: Whether this node withholds its vote until the inquiry ends.
+        is_address_known: False if the address comes from the refusal itself, not from the configuration or the log.
+    """
+
+    addresses: tuple[str, ...]
+    since_s: float
+    blocks_vote: bool
+    is_address_known: bool = True
+
+
+class IdentityCheck:
+    """Decides which peers to ask about this node's incarnation, and what their answers mean for its vote."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        reach: Reach,
+        log_port: LogPort,
+        log: EventLog,
+        genesis: Callable[[], bytes],
+        now_s: float,
+    ) -> None:
+        self._replica = replica
+        self._reach = reach
+        self._log_port = log_port
+        self._log = log
+        self._genesis = genesis
+        self._started_s = now_s
+        standing = replica.standing
+        is_founder = standing.membership.version == 1 and standing.membership.is_voter(replica.node)
+        self._started_empty = is_founder and replica.promise == BALLOT_ZERO and bool(standing.incarnation)
+        self.inquiries: dict[NodeId, Inquiry] = {}
+        if self._started_empty and not standing.abstain_reason:
+            self.inquiries = {peer: Inquiry(way.addresses, now_s, blocks_vote=True) for peer, way in reach.ways.items()}
+            self._update_vote()
+
+    @property
+    def is_reformatted(self) -> bool:
+        """Whether this node abstains because a peer has confirmed that it was reformatted."""
+        return self._replica.standing.abstain_reason.startswith(REFORMATTED)
+
+    def on_refused(self, event: RefusedByPeer, now_s: float) -> None:
+        """Begin an inquiry if the refusal may mean that this node was reformatted."""
+        if self._replica.standing.abstain_reason or event.peer in self.inquiries:
+            return
+        if not (event.is_about_incarnation or self._started_empty):
+            return
+        # A forged refusal must not interrupt a node that serves data.
+        blocks_vote = event.is_about_incarnation and self._started_empty and not self._genesis()
+        has_room = len(self.inquiries.keys() - self._reach.ways.keys()) < GUESTS_MAX
+        if way := self._reach.ways.get(event.peer):
+            self.inquiries[event.peer] = Inquiry(way.addresses, now_s, blocks_vote)
+        elif event.address and self._started_empty and self._reach.version == 1 and has_room:
+            # A reformatted founder does not know the members that joined later.
+            self.inquiries[event.peer] = Inquiry((event.address,), now_s, blocks_vote, is_address_known=False)
+        self._update_vote()
+
+    def on_unanswered(self, event: IdentityUnanswered, now_s: float) -> None:
+        """Give up on a peer that has been tried for long enough."""
+        inquiry = self.inquiries.get(event.peer)
+        if inquiry is None:
+            return
+        is_member = event.peer in self._replica.membership.members
+        wait_s = UNRESPONSIVE_WAIT_S if event.is_listening else UNREACHABLE_WAIT_S if is_member else 0.0
+        if now_s - inquiry.since_s >= wait_s:
+            del self.inquiries[event.peer]
+            self._update_vote()
+
+    def on_answered(self, event: IdentityAnswered, now_s: float) -> None:
+        """Abstain if the answer shows that this node was reformatted. Otherwise end the inquiry."""
+        inquiry = self.inquiries.get(event.peer)
+        if inquiry is None:
+            return
+        evidence = self._evidence(event)
+        if evidence and self._is_about_this_history(event, now_s):
+            # An address that a stranger supplied proves nothing, so it must not cost a node with data its vote forever.
+            is_permanent = inquiry.is_address_known or event.is_authenticated or not self._genesis()
+            self._abstain(f"{REFORMATTED}: {evidence}", is_permanent=is_permanent)
+        elif event.responder == event.peer:
+            del self.inquiries[event.peer]
+            self._update_vote()
+        else:
+            self.on_unanswered(IdentityUnanswered(event.peer, is_listening=False), now_s)
+
+    def _update_vote(self) -> None:
+        self._replica.await_peers([peer for peer, inquiry in self.inquiries.items() if inquiry.blocks_vote])
+
+    def _evidence(self, event: IdentityAnswered) -> str:
+        """Return what in the answer contradicts this node's identity, or an empty string."""
+        responder, own = node_name(event.responder), node_name(self._replica.node)
+        if event.incarnation and event.incarnation != self._replica.standing.incarnation:
+            return f"{responder} knows {own} by another incarnation ({event.incarnation.hex()[:8]})"
+        if event.is_removed and self._started_empty and self._replica.promise == BALLOT_ZERO:
+            return f"{responder} says that {own} was removed from the cluster"
+        return ""
+
+    def _is_about_this_history(self, event: IdentityAnswered, now_s: float) -> bool:
+        """Tell a member of this cluster from a leftover of another cluster with the same name.
+
+        A leftover directory that somebody starts must not stop nodes that have acknowledged commands of their own. A
+        peer that was already running when this node started empty is no leftover: the first check failed to reach it.
+        """
+        if self._genesis() in (b"", event.genesis):
+            return True
+        return self._started_empty and now_s - event.uptime_s < self._started_s
+
+    def _abstain(self, reason: str, *, is_permanent: bool) -> None:
+        self.inquiries.clear()
+        self._replica.abstain(reason)
+        self._update_vote()
+        if is_permanent:
+            self._log_port.abstain(reason)
+        step = "run `replog status` and follow its advice; keep the data directories of the other nodes"
+        self._log.warning("reformatted", reason=reason, is_permanent=is_permanent, next=step)

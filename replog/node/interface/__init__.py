@@ -1,0 +1,1 @@
+"""The driver's input events and output ports (sans-IO)."""

@@ -1,0 +1,93 @@
+"""What a node shows of itself to whoever asks: over the links of clients, and to its admin listener.
+
+Never: show what a command, an answer or the state holds.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+import attrs
+
+from replog.paxos.ballot import node_name
+from replog.wire.status import encode_status
+
+from .health import Check, live_checks, ready_checks
+from .metrics import families
+from .node_view import Observed
+from .prometheus import exposition
+from .status import heard
+
+AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
+"""Asks all nodes behind some addresses; returns what JSON has."""
+
+
+def told(node: Observed, part: str) -> bytes:
+    """The answer to a ``StatusRequest`` for ``part``, as JSON."""
+    match part:
+        case "history":
+            return _json(node.pulse.history())
+        case "debug":
+            return _json(_debug(node))
+        case "memory":
+            who = {"node": node_name(node.node), "cluster_id": node.identity.cluster.hex()}
+            return _json({**who, "uptime_s": node.uptime_s, **heard(node.replica)})
+    return encode_status(node.status())
+
+
+def _debug(node: Observed) -> dict[str, Any]:
+    """Everything that helps whoever looks for a cause, and no contents."""
+    return {
+        "status": json.loads(encode_status(node.status())),
+        "settings": attrs.asdict(node.config),
+        "events": [attrs.asdict(event) for event in node.log.newest()],
+        "metrics": metrics(node),
+        "activity": node.pulse.history(),
+        "driver_events": node.pulse.driver_events(),
+    }
+
+
+def metrics(node: Observed) -> str:
+    """As Prometheus reads them."""
+    return exposition(families(node))
+
+
+def _json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":"), default=str).encode()
+
+
+class Shown:
+    """What the admin listener shows; satisfies ``admin.listener.Source``.
+
+    Parameters
+    ----------
+    ask_all, ask_history: what ``/status.json`` and ``/history.json`` say, asked of every member by way of its address.
+    """
+
+    def __init__(self, node: Observed, ask_all: AskAll, ask_history: AskAll) -> None:
+        self._node = node
+        self._ask_all = ask_all
+        self._ask_history = ask_history
+
+    def metrics(self) -> str:
+        return metrics(self._node)
+
+    def is_alive(self) -> Iterable[Check]:
+        return live_checks(self._node)
+
+    def is_ready(self, *, is_strict: bool) -> Iterable[Check]:
+        return ready_checks(self._node, is_strict=is_strict)
+
+    async def status(self) -> bytes:
+        return await self._asked(self._ask_all)
+
+    async def history(self) -> bytes:
+        return await self._asked(self._ask_history)
+
+    async def _asked(self, ask: AskAll) -> bytes:
+        node = self._node
+        addresses = node.driver.following.reach.addresses
+        own = [node.address, *(address for member, address in addresses.items() if member != node.node)]
+        return _json({"schema": 1, "asked": node_name(node.node), **await ask([address for address in own if address])})

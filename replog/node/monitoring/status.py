@@ -1,0 +1,251 @@
+"""What a node says of itself when it is asked: its position, its health, its counts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from importlib.metadata import PackageNotFoundError, version
+from typing import Any
+
+import attrs
+
+from replog.apply.metadata import Restored
+from replog.node.driver.apply_queue import COUNTED
+from replog.node.driver.driver import Driver
+from replog.node.runtime.handshake import PeerMemory
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
+from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
+from replog.wire.status import NodeStatus, RestoredFrom, format_span
+
+from .node_view import Observed
+
+_ROLE_NAMES = {
+    Role.FOLLOWING: "follower",
+    Role.PREPARING: "candidate",
+    Role.CATCHING_UP: "candidate",
+    Role.LEADING: "leader",
+}
+
+
+REMOVED_SHOWN_MAX = 16
+"""Names of removed nodes in a report, the newest; a cluster that lives long has had many."""
+
+
+EVENTS_SHOWN = 20
+"""The newest, in a report that may be asked for every second."""
+
+
+def _installed_version() -> str:
+    """Of the program; empty in a tree that is not installed."""
+    try:
+        return version("replog")
+    except PackageNotFoundError:
+        return ""
+
+
+RELEASE = _installed_version()
+"""Looked up once, at import: in a turn nothing may depend on files that come and go."""
+
+
+def report(node: Observed) -> NodeStatus:
+    """The node as it stands."""
+    driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
+    leader, leader_address = driver.leader_address()
+    checkpoint_slot, checkpoint_digest = applier.checkpoint()
+    is_voter = membership.is_voter(node.node)
+    status = NodeStatus(
+        node=node_name(node.node),
+        cluster_id=node.identity.cluster.hex(),
+        incarnation=node.identity.incarnation.hex(),
+        genesis=applier.genesis.hex(),
+        role=_role(driver, is_voter=is_voter),
+        ballot=str(replica.promise),
+        leader=node_name(leader) if leader else "",
+        leader_address=leader_address,
+        chosen_through=replica.chosen_through,
+        applied_through=applier.applied_through,
+        compacted_through=replica.compacted_through,
+        durable_through=applier.durable_through,
+        digest="" if applier.is_bare else applier.digest.hex(),
+        checkpoint_slot=checkpoint_slot,
+        checkpoint_digest=checkpoint_digest.hex(),
+        is_voter=is_voter,
+        is_voting=replica.is_voting,
+        is_doubted=bool(driver.following.doubts),
+        is_reformatted=driver.identity_check.is_reformatted,
+        awaited_peers=[node_name(peer) for peer in replica.standing.awaited_peers],
+        is_storage_full=replica.is_storage_full,
+        is_quota_full=replica.is_storage_full and _is_log_at_quota(node),
+        is_address_space_full=driver.jobs.is_full and driver.jobs.is_address_space_full,
+        is_contradicted=replica.contradiction is not None,
+        is_clock_right=not replica.is_clock_astray,
+        is_disk_stalled=replica.fitness.is_disk_stuck,
+        is_left_behind=replica.goal - replica.chosen_through > replica.options.accept_ahead_slots_max,
+        problem="; ".join(_problems(driver)),
+        clock_offset_ms=replica.clock_offset_ms,
+        log_time_ms=applier.log_time_ms,
+        log_time_ahead_ms=replica.log_time_ahead_ms,
+        log_bytes=node.log_store.file_bytes,
+        state_bytes=node.state_store.file_bytes,
+        disk_free_bytes=node.pulse.disk_free_bytes,
+        disk_size_bytes=node.pulse.disk_size_bytes,
+        sync_p50_ms=node.pulse.sync_ms[0],
+        sync_p99_ms=node.pulse.sync_ms[1],
+        version=RELEASE,
+        uptime_s=round(node.uptime_s, 3),
+        **_fetched(replica),
+        links=_links(node),
+        restored_from=_restored_from(applier.restored),
+        backup_time_ms=driver.jobs.backup_time_ms,
+        archived_through=applier.safe.archived_at(applier.applied_through),
+        sessions_open=applier.sessions_open,
+        lacks=_lacks(node),
+        counters=_counters(node),
+        leader_since_ms=node.log.last_ms.get("leader_changed", 0) if leader else 0,
+        admin_address=node.admin_address,
+        activity=node.pulse.activity,
+        answers_ms={node_name(peer): round(1000 * seconds, 2) for peer, seconds in answer_times(replica).items()},
+        slow=driver.times.slowest.slots(driver.times.time_ms),
+        events=node.log.newest(EVENTS_SHOWN),
+    )
+    return _with_members(status, driver, node.doors.admission.memory)
+
+
+def _role(driver: Driver, *, is_voter: bool) -> str:
+    if driver.applier.is_bare or driver.replica.standing.is_witness:
+        return "witness"
+    return _ROLE_NAMES[driver.replica.role] if is_voter else "learner"
+
+
+def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> NodeStatus:
+    """Who belongs, as the log says it."""
+    replica, membership = driver.replica, driver.replica.membership
+    return attrs.evolve(
+        status,
+        membership_version=membership.version,
+        members={node_name(member): address for member, address in driver.following.reach.addresses.items()},
+        voters=[node_name(member) for member in membership.voters],
+        learners=[node_name(member) for member in membership.learners],
+        witnesses=[node_name(member) for member in membership.witnesses],
+        next_node=node_name(membership.unused_from),
+        incarnations={node_name(one.node): one.incarnation.hex() for one in membership.described if one.incarnation},
+        met={node_name(one): met.hex() for one in membership.members if (met := memory.incarnation_of(one))},
+        addressed=[node_name(one.node) for one in membership.described if one.address],
+        abstaining=sorted(map(node_name, replica.peers_abstaining)),
+        removed=[node_name(member) for member in membership.removed(REMOVED_SHOWN_MAX)],
+        may_wipe_removed=replica.is_settled,
+        agreed_through=replica.agreed_through,
+        heard_before={node_name(one): peer.heard_before for one, peer in replica.peers.items()},
+        **heard(replica),
+        learners_behind={
+            node_name(one): behind
+            for one, behind in slots_behind(replica).items()
+            if one in membership.learners and replica.peers[one].reply
+        },
+    )
+
+
+def heard(replica: Replica) -> dict[str, Any]:
+    """What each peer has, by its own words, as ``NodeStatus`` has it."""
+    remembered = {node_name(one): peer.remembered(b"") for one, peer in replica.peers.items()}
+    return {
+        "heard": {name: memory.log_through for name, memory in remembered.items()},
+        "promised": {name: str(memory.promise) for name, memory in remembered.items()},
+    }
+
+
+def _fetched(replica: Replica) -> dict[str, Any]:
+    """The state that is on its way here, as ``NodeStatus`` has it."""
+    return {"is_fetching": replica.fetched_bytes is not None, "fetched_bytes": replica.fetched_bytes or 0}
+
+
+def _restored_from(restored: Restored | None) -> RestoredFrom | None:
+    if restored is None:
+        return None
+    return RestoredFrom(cluster_id=restored.cluster.hex(), slot=restored.slot, log_time_ms=restored.log_time_ms)
+
+
+def slots_behind(replica: Replica) -> dict[NodeId, int]:
+    """By how many slots the state of each peer is behind this node's log, as it last said, though it may be gone."""
+    said = {peer.node: peer.applied_through for peer in replica.peers.values()}
+    return {node: max(0, replica.chosen_through - through) for node, through in said.items() if through is not None}
+
+
+def answer_times(replica: Replica) -> dict[NodeId, float]:
+    """How many seconds each peer that is heard has taken for its newest answer to a heartbeat."""
+    heard = [replica.peers[peer] for peer in sorted(replica.peers_heard)]
+    return {peer.node: peer.answered_in_s for peer in heard if peer.reply is not None}
+
+
+def _is_log_at_quota(node: Observed) -> bool:
+    """Whether its log is full by `[log] bytes_max`, which leaves it less than the disk has."""
+    quota = node.config.log.bytes_max
+    if quota is None or not node.log_port.is_full:
+        return False
+    return quota - node.log_store.file_bytes < node.pulse.disk_free_bytes
+
+
+def _links(node: Observed) -> dict[str, str]:
+    replica, transport = node.replica, node.transport
+    heard = replica.peers_heard
+    return {
+        node_name(peer): "" if peer in heard else transport.problem_with(peer)
+        for peer in replica.membership.members
+        if peer != node.node
+    }
+
+
+def _lacks(node: Observed) -> list[str]:
+    """What is too small, in words."""
+    stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
+    limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
+    lacks = [*node.transport.places.count.lacks(), *limits, node.log_store.lack]
+    return list(filter(None, lacks))
+
+
+def _problems(driver: Driver) -> Iterator[str]:
+    """Each for as long as it is true."""
+    replica = driver.replica
+    if driver.following.problem:
+        yield driver.following.problem
+    contradiction = replica.contradiction
+    if contradiction is not None:
+        others = ", ".join(f"{node_name(node)}'s" for node in contradiction.against)
+        yield f"its state differs from {others} at slot {contradiction.slot:,}"
+    offset_ms = replica.clock_offset_ms
+    if replica.is_clock_astray and offset_ms is not None:
+        yield f"its clock is {format_span(offset_ms)} {'ahead' if offset_ms > 0 else 'behind'}"
+    if replica.log_time_ahead_ms:
+        yield f"log time is {format_span(replica.log_time_ahead_ms)} ahead"
+
+
+def _counters(node: Observed) -> dict[str, int]:
+    """Plain counts since the node started."""
+    driver = node.driver
+    counted, commits, replica = driver.applying.counts(), node.log_port.statistics(), driver.replica.statistics()
+    return {
+        "turns": driver.turns,
+        "submissions": driver.serving.submissions,
+        "submissions_refused": driver.serving.refusals.total(),
+        **{name: counted[name] for name in COUNTED},
+        "commits": commits.commits,
+        "writes": commits.writes,
+        "records": commits.records,
+        "record_bytes": commits.record_bytes,
+        "compactions": commits.compactions,
+        "journal_checkpoints": commits.checkpoints,
+        "waits_for_room": commits.waits_for_space,
+        "flushes": driver.jobs.flushes,
+        "chunks_sent": driver.jobs.chunks_sent,
+        "chunks_stored": driver.jobs.chunks_stored,
+        "links_open": len(node.transport.places),
+        "links_held_bytes": node.transport.budget.held_bytes,
+        "links_closed_for_memory": node.transport.budget.links_closed,
+        "ballots_begun": replica.ballots_begun,
+        "times_leader": replica.times_leader,
+        "batches_held": replica.batches_held,
+        "damaged_received": replica.damaged_received,
+        **losses,
+        **{f"link_{name}": count for name, count in sorted(node.transport.counts.items())},
+    }

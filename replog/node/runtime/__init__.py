@@ -1,0 +1,1 @@
+"""The production implementation of the driver's ports, on trio and threads."""

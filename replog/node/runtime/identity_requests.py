@@ -1,0 +1,93 @@
+"""Sends the requests that ``identity_check`` needs, and turns each result into an event.
+
+The request is an ordinary status request, so peers of earlier releases answer it too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from replog.net.link import HANGS
+from replog.net.rpc import Answer, ask
+from replog.node.driver.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
+from replog.node.transport.authentication import Trust
+from replog.paxos.ballot import NodeId, node_name
+from replog.storage.log.interface import Identity
+from replog.wire.client_messages import Status, StatusRequest
+from replog.wire.codec import FrameError
+from replog.wire.status import decode_status
+
+RETRY_INTERVAL_S: Final = 0.1
+
+
+class IdentityRequests:
+    """Runs one task for each open inquiry.
+
+    Args:
+        identity: This node's identity.
+        check: Says which peers to ask.
+        trust: This node's TLS settings.
+        deliver: Hands an event to the driver and takes a turn.
+    """
+
+    def __init__(
+        self, identity: Identity, check: IdentityCheck, trust: Trust, deliver: Callable[[Event], None]
+    ) -> None:
+        self._identity = identity
+        self._check = check
+        self._trust = trust
+        self._deliver = deliver
+        self._in_flight: set[NodeId] = set()
+
+    async def run(self) -> None:
+        """Send requests until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                for peer in self._check.inquiries.keys() - self._in_flight:
+                    self._in_flight.add(peer)
+                    nursery.start_soon(self._inquire, peer, self._check.inquiries[peer].addresses)
+                await trio.sleep(RETRY_INTERVAL_S)
+
+    async def _inquire(self, peer: NodeId, addresses: tuple[str, ...]) -> None:
+        self._deliver(await self._result(peer, addresses))
+        self._in_flight.remove(peer)
+
+    async def _result(self, peer: NodeId, addresses: tuple[str, ...]) -> Event:
+        is_listening = False
+        for address in addresses:
+            answer = await self._ask(address, UNREACHABLE_WAIT_S)
+            if answer.problem == HANGS:
+                answer = await self._ask(address, UNRESPONSIVE_WAIT_S - UNREACHABLE_WAIT_S)
+            if answered := self._decode(peer, answer):
+                return answered
+            # A node of this cluster that turns the request away, for example at its connection limit, is running.
+            welcome = answer.welcome
+            is_busy = welcome is not None and (welcome.cluster, welcome.node) == (self._identity.cluster, peer)
+            is_listening = is_listening or is_busy or answer.problem == HANGS
+        return IdentityUnanswered(peer, is_listening)
+
+    async def _ask(self, address: str, timeout_s: float) -> Answer[Status]:
+        cluster = self._identity.cluster
+        return await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=self._trust.shown, cluster=cluster)
+
+    def _decode(self, peer: NodeId, answer: Answer[Status]) -> IdentityAnswered | None:
+        if answer.reply is None or answer.welcome is None or answer.welcome.node == self._identity.node:
+            return None
+        own, credentials = node_name(self._identity.node), self._trust.credentials
+        with suppress(FrameError, ValueError):
+            status = decode_status(answer.reply.report)
+            return IdentityAnswered(
+                peer,
+                responder=NodeId(answer.welcome.node),
+                incarnation=bytes.fromhex((status.met | status.incarnations).get(own, "")),
+                is_removed=status.membership_version > 1 and own not in (*status.voters, *status.learners),
+                genesis=bytes.fromhex(status.genesis),
+                uptime_s=status.uptime_s,
+                is_authenticated=credentials is not None and credentials.is_required,
+            )
+        return None

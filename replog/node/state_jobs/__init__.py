@@ -1,0 +1,1 @@
+"""Schedule state flushes, scrubs and snapshot transfers (sans-IO)."""

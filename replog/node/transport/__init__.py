@@ -1,0 +1,1 @@
+"""A node's listeners, peer connections and connection limits."""

@@ -15,6 +15,6 @@ from .keys import ENVIRONMENT_PREFIX as ENVIRONMENT_PREFIX
 from .keys import TABLES as TABLES
 from .keys import environment_variables as environment_variables
 from .keys import setting_values as setting_values
-from .loading import load_config as load_config
-from .loading import load_with_origins as load_with_origins
-from .loading import setting_origins as setting_origins
+from .loader import load_config as load_config
+from .loader import load_with_origins as load_with_origins
+from .loader import setting_origins as setting_origins

@@ -22,9 +22,9 @@ from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.format import path_of
 
-from .checking import converter
 from .keys import TABLES, environment_variables, settings
 from .problems import problems
+from .validation import converter
 
 
 def load_config(path: str | Path, overrides: Mapping[str, object] = {}) -> ReplicaConfig:

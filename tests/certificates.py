@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from replog.joining.authority import Authority
 from replog.net.tls.credentials import FOLDER_FILES
+from replog.pki.ca import Authority
 
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 CLIENTS_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)

@@ -16,7 +16,8 @@ from replog.cli_kit.options import AsJson, Endpoints, WholeNumber
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError, ReplogError
 from replog.joining import making
-from replog.joining.certificates import (
+from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
+from replog.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,
     Holder,
@@ -25,7 +26,6 @@ from replog.joining.certificates import (
     holders,
     problem_of,
 )
-from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
 
 Days = Annotated[WholeNumber, Parameter(name="--days", help="How long it is valid.")]
 RENEW_DAYS = 14

@@ -190,7 +190,7 @@ class _Joined:
 async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
     from replog.client import connect
     from replog.joining import join_directory
-    from replog.joining.plans import carry_out, moving
+    from replog.joining.membership_changes import carry_out, moving
 
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog join") as client:
@@ -210,7 +210,7 @@ async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
 
 def _check_replaced(members: Members, wanted: _Wanted) -> None:
     """Before anything is made: who is gone leaves no place, unless it is this directory's node that has it."""
-    from replog.joining.plans import check_known
+    from replog.joining.membership_changes import check_known
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
 
     check_known(members, wanted.replaced)
@@ -292,7 +292,7 @@ def _sound_member(
 
 async def _let_vote(client: Client, joined: _Joined, wanted: _Wanted, deadline: Deadline) -> _Joined:
     """When it has caught up; in the place of another, if that was asked for."""
-    from replog.joining.plans import carry_out, promoting, replacing, wait_until_retired
+    from replog.joining.membership_changes import carry_out, promoting, replacing, wait_until_retired
 
     name, replaced = joined.name, wanted.replaced
     with _undoable(joined):

@@ -1,7 +1,7 @@
 """``replog member``: show who belongs to a cluster, and change it while it runs.
 
 Asking for what is so already is a success: a command that was killed is given again. What is asked for, and what is
-done when two people ask at once, is ``replog.joining.plans``.
+done when two people ask at once, is ``replog.joining.membership_changes``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cyclopts import Parameter
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import ConfigError, Refused, ReplogError, Unavailable
-from replog.joining.plans import (
+from replog.joining.membership_changes import (
     Change,
     Planner,
     adding,

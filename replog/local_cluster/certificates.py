@@ -10,12 +10,12 @@ import attrs
 
 from replog.client import TlsOptions
 from replog.joining import making
-from replog.joining.certificates import KEY_FILE
+from replog.pki.ca_directory import KEY_FILE
 
 from .folder import CLUSTER_ID_FILE
 
 if TYPE_CHECKING:
-    from replog.joining.authority import Authority
+    from replog.pki.ca import Authority
 
 CLIENTS: Final = "admin"
 """As whom the clients of this cluster are known: they may add and remove nodes (``node.interface.authorization``)."""

@@ -24,7 +24,7 @@ from replog.client import Client, ClientOptions, TlsOptions, ask_status, connect
 from replog.config import environment_variables
 from replog.errors import ReplogError, Unavailable
 from replog.joining import join_directory
-from replog.joining.plans import carry_out, promoting, removing, seconds_left, wait_until_retired
+from replog.joining.membership_changes import carry_out, promoting, removing, seconds_left, wait_until_retired
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free

@@ -154,7 +154,7 @@ def test_without_the_library_it_says_how_to_install_it(
     certs: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes run without it, and what there is can be checked."""
-    monkeypatch.delitem(sys.modules, "replog.joining.authority")
+    monkeypatch.delitem(sys.modules, "replog.pki.ca")
     monkeypatch.setitem(sys.modules, "cryptography", None)
     done = replog("cert", "node", certs, "n3")
     assert (done.code, "pip install 'replog[tls]'" in done.err) == (2, True)

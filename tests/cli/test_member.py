@@ -14,7 +14,7 @@ from replog.cli.member import print_change
 from replog.cli.member_waits import Deadline, ask_members
 from replog.client import Client, Members
 from replog.errors import ConfigError, Refused, Unavailable
-from replog.joining.plans import Change, adding, check_vacant, moving, replacing
+from replog.joining.membership_changes import Change, adding, check_vacant, moving, replacing
 
 from .conftest import Replog
 from .fake_nodes import fake_cluster

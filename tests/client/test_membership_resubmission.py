@@ -17,8 +17,8 @@ from replog.client import Client, ClientOptions, Members
 from replog.client.core.reads import Question
 from replog.client.members import MemberCalls
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
-from replog.joining import join_directory, plans
-from replog.joining.plans import Change, carry_out, moving, removing, wait_until_retired
+from replog.joining import join_directory, membership_changes
+from replog.joining.membership_changes import Change, carry_out, moving, removing, wait_until_retired
 from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 
@@ -173,7 +173,11 @@ CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
     "join_directory": lambda client, path: join_directory(client, path, "d:1", timeout_s=3),
     "wait_until_retired": lambda client, _: wait_until_retired(
         client,
-        Change(Members(version=1, voters=THREE), Members(version=2, voters=TWO), plans.Plan(TWO, (), gone=("n3",))),
+        Change(
+            Members(version=1, voters=THREE),
+            Members(version=2, voters=TWO),
+            membership_changes.Plan(TWO, (), gone=("n3",)),
+        ),
         timeout_s=3,
     ),
 }
@@ -190,7 +194,7 @@ async def test_the_timeout_covers_the_whole_call(
         await trio.sleep(2)
         raise Unavailable(f"{address} does not answer.")
 
-    monkeypatch.setattr(plans, "ask_status", hang)
+    monkeypatch.setattr(membership_changes, "ask_status", hang)
     cluster = Cluster()
     cluster.delay_s = delay_s
     cluster.on_proposed = lambda _: setattr(cluster, "is_change_open", True)

@@ -43,7 +43,7 @@ ADMISSION = Place("node/runtime/handshake.py", ("tests/node/test_lineage.py",))
 FOLLOWED = Place("client/follow.py", ("tests/client/test_following.py",))
 IDENTITY = Place("node/driver/identity_check.py", ("tests/node/test_identity_check.py",))
 SURVEY = Place("client/admin/status_poll.py", ("tests/cli/test_reformatted_majority.py",))
-JOINING = Place("joining/directories.py", ("tests/node/test_lineage.py",))
+JOINING = Place("joining/join.py", ("tests/node/test_lineage.py",))
 
 
 def _planted(place: Place, name: str, old: str, new: str) -> Mutant:

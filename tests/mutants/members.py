@@ -263,7 +263,7 @@ MUTANTS = (
     Mutant(
         "who is told that its change was lost does not look",
         0,
-        (Change("joining/directories.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
+        (Change("joining/join.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
         tests=("tests/node/test_members.py",),
     ),
     Mutant(

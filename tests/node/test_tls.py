@@ -23,13 +23,13 @@ from replog.client.admin.status_poll import ask_part, survey
 from replog.config import ReplicaConfig
 from replog.embedding import _ask_all, run_replica
 from replog.errors import ConfigError, Refused, Unavailable
-from replog.joining.authority import Authority
 from replog.net.dial import connected_socket, dial, greet
 from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.rpc import ask
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.interface.authorization import Role
 from replog.node.transport.authentication import TLS_ONLY
+from replog.pki.ca import Authority
 from replog.storage.datadir.format import format_directory
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame

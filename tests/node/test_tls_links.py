@@ -21,12 +21,12 @@ import trio.testing
 from replog.client.admin.requests import ask_cluster, note_safe
 from replog.client.admin.status_poll import look
 from replog.errors import ConfigError
-from replog.joining.authority import Authority
 from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.memory_budget import Budget
 from replog.net.tls.channel import TlsError, TlsSocket
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.net.tls.tls_records import RECORDS_AT_ONCE_MAX, Records
+from replog.pki.ca import Authority
 from replog.wire.client_messages import Ping, Pong, QueryAnswers
 from replog.wire.codec import Kind, encode_frame
 from tests.certificates import cluster_certificates

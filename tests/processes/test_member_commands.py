@@ -14,7 +14,7 @@ import trio
 
 from replog import LocalCluster, local_cluster
 from replog.errors import ChangeRefused
-from replog.joining.plans import adding, carry_out, removing
+from replog.joining.membership_changes import adding, carry_out, removing
 from replog.ports import free_ports
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from replog import LocalCluster, TlsOptions, connect, local_cluster
 from replog.errors import Unavailable
-from replog.joining.authority import Authority
+from replog.pki.ca import Authority
 
 from .load import DEADLINE_S, MACHINE, check, load, said
 

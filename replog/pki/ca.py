@@ -33,7 +33,7 @@ from replog.net.tls.credentials import FOLDER_FILES, check_key
 from replog.paxos.ballot import NODE_MAX
 from replog.storage.files.atomic import write_durably
 
-from .certificates import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FILE, holder_folders, holders
+from .ca_directory import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FILE, holder_folders, holders
 
 _NODE: Final = re.compile(r"n[1-9][0-9]*")
 _CLUSTER: Final = re.compile(r"replog://([^/]+)/ca")

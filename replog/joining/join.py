@@ -32,7 +32,7 @@ from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.datadir.unused import is_unused, unmake
 from replog.wire.status import NodeStatus
 
-from .plans import check_vacant, seconds_left
+from .membership_changes import check_vacant, seconds_left
 
 TRIES_MAX = 5
 """So often it is asked for anew because the members changed meanwhile."""

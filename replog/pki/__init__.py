@@ -1,0 +1,1 @@
+"""A certificate authority (CA) that issues node and client certificates."""

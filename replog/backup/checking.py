@@ -13,7 +13,7 @@ from replog.errors import Damaged
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .restoring import load_into, session_options
+from .restore import load_into, session_options
 
 
 def check_backup(

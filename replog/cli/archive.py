@@ -18,7 +18,7 @@ from replog.wire.status import format_moment
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from replog.backup.archiving import Segment
+    from replog.backup.archiver import Segment
 
 
 def archive(
@@ -51,7 +51,7 @@ def archive(
     """
     import trio
 
-    from replog.backup.archiving import ArchiveOptions, Archiver
+    from replog.backup.archiver import ArchiveOptions, Archiver
 
     if check:
         return _check(folder, is_json=json)
@@ -77,7 +77,7 @@ async def _until_told(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def _check(folder: Path, *, is_json: bool) -> int:
-    from replog.backup.archiving import chains, check_segment
+    from replog.backup.archiver import chains, check_segment
 
     problem = ""
     found: list[Segment] = []

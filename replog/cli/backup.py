@@ -19,7 +19,7 @@ from .progress import bytes_progress
 
 if TYPE_CHECKING:
     from replog.backup import BackupFacts
-    from replog.backup.shelf import Shelved
+    from replog.backup.retention import Shelved
 
 
 def create(
@@ -50,7 +50,7 @@ def create(
     """
     import trio
 
-    from replog.backup.taking import take_backup
+    from replog.backup.create import take_backup
 
     async def take() -> tuple[Path, BackupFacts]:
         with bytes_progress("reading the state") as progress:
@@ -148,7 +148,7 @@ def install(path: Path, directory: Path, /, *, json: AsJson = False) -> None:
     directory
         The node's data directory.
     """
-    from replog.backup.installing import install_backup
+    from replog.backup.install import install_backup
 
     with bytes_progress("bringing the state in") as progress:
         facts = install_backup(path, directory, progress=progress)
@@ -177,7 +177,7 @@ def prune(
     dry_run
         Only say which would go.
     """
-    from replog.backup.shelf import parse_keep, surplus
+    from replog.backup.retention import parse_keep, surplus
 
     kept = parse_keep(keep)
     backups = _in_folder(folder)
@@ -201,7 +201,7 @@ def prune(
 
 def _in_folder(folder: Path) -> list[Shelved]:
     """The newest first. Raises ``Refused`` if there is none."""
-    from replog.backup.shelf import shelved
+    from replog.backup.retention import shelved
 
     found = shelved(folder)
     if not found:

@@ -16,7 +16,7 @@ from replog.wire.status import format_moment
 from .machine import machine_maker, print_replayed
 
 if TYPE_CHECKING:
-    from replog.backup.recovering import RecoveryPlan
+    from replog.backup.disaster_recovery import RecoveryPlan
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]
 ConfigFile = Annotated[
@@ -53,7 +53,7 @@ def survey(
     """
     import msgspec
 
-    from replog.backup.recovering import make_plan, write_plan
+    from replog.backup.disaster_recovery import make_plan, write_plan
 
     made = make_plan([directory, *directories], backup=backup, tell=note)
     write_plan(plan, made)
@@ -81,7 +81,7 @@ def apply(
     directory
         A new one: made if absent, must be empty.
     """
-    from replog.backup.recovering import read_plan, recover
+    from replog.backup.disaster_recovery import read_plan, recover
 
     identity, stood, replayed = recover(read_plan(plan), directory, archive=archive, tell=note, **_machine(config))
     with done("the directory was made"):
@@ -121,7 +121,7 @@ def verify(
     directory
         What `recover apply` made.
     """
-    from replog.backup.recovering import read_plan, verify_recovered
+    from replog.backup.disaster_recovery import read_plan, verify_recovered
 
     stood, replayed = verify_recovered(read_plan(plan), directory, archive=archive, tell=note, **_machine(config))
     if json:

@@ -22,7 +22,7 @@ from .progress import bytes_progress
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from replog.backup.restoring import Point, Restored
+    from replog.backup.restore import Point, Restored
 
 
 def restore(
@@ -65,7 +65,7 @@ def restore(
     state_machine
         What the log was run by; needed with `--archive`.
     """
-    from replog.backup.restoring import restore_backup
+    from replog.backup.restore import restore_backup
 
     members = _founders(backup, member)
     own = _own(node, members)
@@ -116,7 +116,7 @@ def _cluster(text: str) -> bytes:
 
 
 def _point(archive: Path | None, slot: int | None, time: str, state_machine: str) -> Point | None:
-    from replog.backup.restoring import Point
+    from replog.backup.restore import Point
     from replog.paxos.ballot import Slot
 
     if archive is None:

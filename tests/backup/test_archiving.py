@@ -14,9 +14,9 @@ import pytest
 import trio
 
 from replog import Client, LocalCluster, ask_status, local_cluster
-from replog.backup.archiving import ArchiveOptions, Archiver, Segment, Standstill
-from replog.backup.restoring import Point, restore_backup
-from replog.backup.taking import take_backup
+from replog.backup.archiver import ArchiveOptions, Archiver, Segment, Standstill
+from replog.backup.create import take_backup
+from replog.backup.restore import Point, restore_backup
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.restoring import Point, Restored, restore_backup
+from replog.backup.restore import Point, Restored, restore_backup
 from replog.backup.segment_file import SegmentWriter
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot

@@ -11,7 +11,7 @@ import pytest
 from crc32c import crc32c
 
 from replog.apply.metadata import read_meta
-from replog.backup.installing import install_backup
+from replog.backup.install import install_backup
 from replog.errors import Damaged, Refused
 from replog.node.driver.reconcile import reconcile
 from replog.paxos.ballot import Ballot, NodeId, Slot

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.restoring import restore_backup
+from replog.backup.restore import restore_backup
 from replog.backup.segment_file import SegmentWriter, chains, read_segment
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot

@@ -8,7 +8,7 @@ import pytest
 
 from replog.apply import replay
 from replog.apply.sessions import SessionOptions
-from replog.backup.recovering import make_plan, recover, verify_recovered
+from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.genesis import GENESIS_FILE, note_genesis

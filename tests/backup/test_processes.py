@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from replog import Client, LocalCluster, connect, local_cluster
-from replog.backup.restoring import restore_backup
-from replog.backup.taking import take_backup
+from replog.backup.create import take_backup
+from replog.backup.restore import restore_backup
 from replog.errors import ClusterReplaced, OutcomeUnknown, Refused, ReplogError
 from replog.local_cluster.folder import CLUSTER_ID_FILE
 from replog.paxos.ballot import NodeId

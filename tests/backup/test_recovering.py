@@ -13,8 +13,8 @@ import trio
 
 from replog import LocalCluster, connect, local_cluster
 from replog.apply.sessions import SessionOptions
-from replog.backup.recovering import make_plan, recover, verify_recovered
-from replog.backup.taking import take_backup
+from replog.backup.create import take_backup
+from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Refused
 from replog.local_cluster.folder import CLUSTER_ID_FILE
 from replog.net.dial import connected_socket

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup import shelf
-from replog.backup.shelf import Shelved, parse_keep, partial_of, place_of, shelved, surplus
+from replog.backup import retention
+from replog.backup.retention import Shelved, parse_keep, partial_of, place_of, shelved, surplus
 from replog.errors import ConfigError
 
 from .saved import lived, save
@@ -19,7 +19,7 @@ NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 @pytest.fixture
 def is_all_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are names alone, and whatever they stand for is as it was written."""
-    monkeypatch.setattr(shelf, "_is_whole", lambda _path: True)
+    monkeypatch.setattr(retention, "_is_whole", lambda _path: True)
 
 
 def every(hours: int, count: int, cluster_id: str = "c") -> list[Shelved]:
@@ -95,7 +95,7 @@ def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, mon
         read.append(path)
         return path not in paths[1:4]
 
-    monkeypatch.setattr(shelf, "_is_whole", is_whole)
+    monkeypatch.setattr(retention, "_is_whole", is_whole)
     surplus(shelved(tmp_path), parse_keep("2d"))
     assert sorted(read) == sorted(set(read))
 
@@ -109,8 +109,8 @@ def test_what_keeps_nothing_is_refused(text: str) -> None:
 
 def test_a_folder_that_nobody_made_is_made(tmp_path: Path) -> None:
     """Else the backup of today would take the place of yesterday's, under the folder's name."""
-    assert shelf.checked(tmp_path / "daily" / "shop").is_dir()
-    assert not shelf.checked(tmp_path / "one.backup").exists()
+    assert retention.checked(tmp_path / "daily" / "shop").is_dir()
+    assert not retention.checked(tmp_path / "one.backup").exists()
 
 
 def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:

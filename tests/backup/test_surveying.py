@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.backup.recovering import make_plan
+from replog.backup.disaster_recovery import make_plan
 from replog.backup.salvage import survey
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog.backup import taking
-from replog.backup.taking import take_backup
+from replog.backup import create
+from replog.backup.create import take_backup
 from replog.errors import Unavailable
 from replog.wire.client_messages import StatePiece
 from tests.cli.fake_nodes import fake_cluster
@@ -54,7 +54,7 @@ def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
 
 def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is given up in time, and leaves nothing behind."""
-    monkeypatch.setattr(taking, "COMPARE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)
     with fake_cluster(2) as nodes:
         nodes[0].status = {"role": "follower"}
         with pytest.raises(Unavailable, match="no leader answered"):
@@ -64,7 +64,7 @@ def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, m
 
 def test_a_node_that_does_not_go_on_is_left_for_the_next(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is cut off comes last though it is a learner; one that stands still without a reason costs seconds."""
-    monkeypatch.setattr(taking, "READY_S", 0.3)
+    monkeypatch.setattr(create, "READY_S", 0.3)
     life = lived(quick_path / "state", commands=2)
     state = state_of(life)
     life.store.close()

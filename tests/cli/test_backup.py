@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.shelf import place_of
+from replog.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.backup.saved import MADE_AT_MS, lived, save
 from tests.faults.directories import quick_path

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.recovering import RecoveryPlan, write_plan
+from replog.backup.disaster_recovery import RecoveryPlan, write_plan
 from replog.paxos.ballot import Slot
 
 FOUND = "the one of this folder was found"

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog import LocalCluster, connect, local_cluster
-from replog.backup.recovering import make_plan
+from replog.backup.disaster_recovery import make_plan
 from replog.client import ask_query, ask_status
 from replog.errors import Refused, ReplogError, SetBack, Unavailable
 from replog.joining import rejoin_directory

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog.backup.recovering import RecoveryPlan, write_plan
-from replog.backup.taking import take_backup
+from replog.backup.create import take_backup
+from replog.backup.disaster_recovery import RecoveryPlan, write_plan
 from replog.errors import Refused
 from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import Slot

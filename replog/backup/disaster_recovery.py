@@ -38,8 +38,8 @@ from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .installing import is_same_log
-from .restoring import load_into
+from .install import is_same_log
+from .restore import load_into
 
 _DATA_FILE: Final = "data.mdb"
 

@@ -26,7 +26,7 @@ from replog.storage.state.backup_file import BackupFacts, BackupWriter, Progress
 from replog.storage.state.interface import GENESIS_KEY
 
 from .beside import copy_state, owner_of
-from .shelf import checked, partial_of, place_of
+from .retention import checked, partial_of, place_of
 
 COMPARE_TIMEOUT_S: Final = 30.0
 _LOOK_AGAIN_S: Final = 0.1

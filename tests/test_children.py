@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from replog.local_cluster import children, start_child
+from replog.local_cluster import start_child, subprocesses
 
 SLEEPS = [sys.executable, "-c", "import time; print('runs', flush=True); time.sleep(60)"]
 
@@ -73,15 +73,15 @@ def test_a_cluster_goes_on_when_a_forked_child_leaves_its_block() -> None:
 
 def test_two_threads_at_once_have_one_starter(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel would end the children of the one that is forgotten."""
-    both, make = threading.Barrier(2, timeout=5.0), children._new_starter
+    both, make = threading.Barrier(2, timeout=5.0), subprocesses._new_starter
 
-    def make_slowly() -> children._Starter:
+    def make_slowly() -> subprocesses._Starter:
         both.wait()
         return make()
 
-    monkeypatch.setattr(children, "_new_starter", make_slowly)
+    monkeypatch.setattr(subprocesses, "_new_starter", make_slowly)
     with ThreadPoolExecutor(2) as threads:
-        first, second = threads.map(children._starter, [-1, -1])
+        first, second = threads.map(subprocesses._starter, [-1, -1])
     assert first is second
 
 

@@ -12,8 +12,8 @@ import trio
 
 import replog
 from replog.errors import ConfigError, Unavailable
-from replog.local_cluster.duties import Duties
-from replog.local_cluster.folder import toml
+from replog.local_cluster.cleanup import Duties
+from replog.local_cluster.workdir import toml
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports

@@ -81,7 +81,7 @@ def dev(
     """
     import trio
 
-    from replog.local_cluster.folder import machine_in, members_in
+    from replog.local_cluster.workdir import machine_in, members_in
 
     if not 1 <= replicas <= REPLICAS_MAX:
         raise ConfigError(f"--replicas {replicas}: choose 1 to {REPLICAS_MAX}; 3 or 5 is usual.")

@@ -10,12 +10,12 @@ from contextlib import AbstractAsyncContextManager
 from types import ModuleType
 from typing import Any
 
-from .children import start_child as start_child
 from .cluster import REPLICAS_MAX as REPLICAS_MAX
 from .cluster import START_TIMEOUT_S as START_TIMEOUT_S
 from .cluster import STOP_TIMEOUT_S as STOP_TIMEOUT_S
 from .cluster import LocalCluster as LocalCluster
 from .cluster import local_cluster as local_cluster
+from .subprocesses import start_child as start_child
 
 
 class _Callable(ModuleType):

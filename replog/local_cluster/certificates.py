@@ -12,7 +12,7 @@ from replog.client import TlsOptions
 from replog.joining import making
 from replog.pki.ca_directory import KEY_FILE
 
-from .folder import CLUSTER_ID_FILE
+from .workdir import CLUSTER_ID_FILE
 
 if TYPE_CHECKING:
     from replog.pki.ca import Authority

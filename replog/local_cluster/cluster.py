@@ -33,9 +33,9 @@ from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_d
 from replog.wire.addresses import PORT_MAX
 
 from .certificates import Certificates
-from .children import end_children, start_child
-from .duties import Duties
-from .folder import (
+from .cleanup import Duties
+from .subprocesses import end_children, start_child
+from .workdir import (
     CLUSTER_ID_FILE,
     check_folder,
     check_machine,

@@ -22,7 +22,7 @@ import attrs
 import trio
 
 from replog import LocalCluster, ask_status, connect, local_cluster
-from replog.local_cluster.folder import CLUSTER_ID_FILE
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
 from shop_sm import ShopClient
 from shop_sm.answers import Totals, decode_answer
 from shop_sm.cdnow import Import, read_purchases, sample_file

@@ -13,7 +13,7 @@ from replog import Client, LocalCluster, connect, local_cluster
 from replog.backup.create import take_backup
 from replog.backup.restore import restore_backup
 from replog.errors import ClusterReplaced, OutcomeUnknown, Refused, ReplogError
-from replog.local_cluster.folder import CLUSTER_ID_FILE
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports, is_free
 from tests.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of

@@ -16,7 +16,7 @@ from replog.apply.sessions import SessionOptions
 from replog.backup.create import take_backup
 from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Refused
-from replog.local_cluster.folder import CLUSTER_ID_FILE
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
 from replog.net.dial import connected_socket
 from replog.net.link import Link
 from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity

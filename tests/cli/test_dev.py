@@ -19,7 +19,7 @@ import pytest
 from replog import LocalCluster
 from replog.cli.dev import REPLICAS_MAX, _Keeper, how_it_ended, last_failure
 from replog.errors import ConfigError, Unavailable
-from replog.local_cluster.folder import machine_in
+from replog.local_cluster.workdir import machine_in
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.layout import REJOIN_FILE, DirectoryLock, read_identity
 

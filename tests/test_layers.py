@@ -38,11 +38,11 @@ EXCEPTIONS = {
 }
 
 TYPING_CIRCLES = {
-    ("replog.sim.client_doors", "replog.sim.host"),
-    ("replog.sim.peer_links", "replog.sim.host"),
-    ("replog.sim.ports", "replog.sim.host"),
-    ("replog.sim.starting", "replog.sim.host"),
-    ("replog.sim.watched", "replog.sim.host"),
+    ("replog.sim.host.client_port", "replog.sim.host.host"),
+    ("replog.sim.host.peer_port", "replog.sim.host.host"),
+    ("replog.sim.host.disk_ports", "replog.sim.host.host"),
+    ("replog.sim.host.starting", "replog.sim.host.host"),
+    ("replog.sim.host.instrumentation", "replog.sim.host.host"),
 }
 """Modules of one package where the first imports the second for the type checker alone: the parts of a
 simulated process, which reach one another, and the other processes, through it."""

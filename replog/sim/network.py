@@ -15,7 +15,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.describe import describe_message
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
 
-from .world import World
+from .scheduler import World
 
 ARRIVING_S = 0.05
 """How often a node hears that a long message is arriving."""

@@ -21,20 +21,20 @@ from replog.apply.interrupts import interrupts_heard_again
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
 
-from .checkers import ProtocolChecker, Violation, ViolationFound
-from .clients import Client, ClientWeather
-from .conditions import HostOptions
-from .faults import Faults
-from .followers import Follower
-from .history import History, judge
-from .host import Host
+from .checkers.linearizability import History, judge
+from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
+from .clients.adversary import Stranger
+from .clients.client import Client, ClientWeather
+from .clients.subscriber import Follower
+from .faults.injector import Faults
+from .host.host import Host
+from .host.options import HostOptions
 from .log_disk import SimDisk
 from .network import Network
-from .strangers import Stranger
+from .scheduler import Trace, World
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
 from .users_workload import UsersWorkload, load_workload
 from .workload import Findings, Workload, joined
-from .world import Trace, World
 
 EPOCH_MS = 1_764_547_200_000
 """When a simulated life begins, so that clocks can be wrong by years either way."""
@@ -232,7 +232,7 @@ class Simulation:
 
     def _replay_elsewhere(self) -> None:
         """The same log in other processes, whose sets are in other orders."""
-        from .elsewhere import (
+        from .hash_seed_check import (
             digests_elsewhere,
             reason_elsewhere,
         )  # is a program too, so it must not be imported by its package

@@ -18,12 +18,12 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
 
-from .client_links import LinkWeather
-from .clients import ClientWeather
-from .conditions import HostOptions
+from .clients.client import ClientWeather
+from .clients.links import LinkWeather
+from .host.options import HostOptions
 from .log_disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .network import Weather
-from .world import World
+from .scheduler import World
 
 FAR_S = 0.07
 """One way; there and back is longer than a heartbeat's interval, so nobody is sure of its leader for long."""

@@ -433,7 +433,7 @@ MUTANTS = (
         19,
         (
             Change(
-                "sim/host.py",
+                "sim/host/host.py",
                 "if not self.knows(sender, incarnation):",
                 "if False:",
             ),

@@ -14,9 +14,9 @@ from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot, node_name
-from replog.sim.client_doors import SimLink
-from replog.sim.host import Host
-from replog.sim.world import World
+from replog.sim.host.client_port import SimLink
+from replog.sim.host.host import Host
+from replog.sim.scheduler import World
 from replog.wire.client_messages import (
     ClientMessage,
     Entries,

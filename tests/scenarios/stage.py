@@ -27,12 +27,12 @@ from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot, Message, TransferLeadership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value
-from replog.sim.checkers import ProtocolChecker
-from replog.sim.conditions import DiskWeather, HostOptions
-from replog.sim.host import Host, address_of
+from replog.sim.checkers.protocol import ProtocolChecker
+from replog.sim.host.host import Host, address_of
+from replog.sim.host.options import DiskWeather, HostOptions
 from replog.sim.log_disk import SimDisk
 from replog.sim.network import Network, Weather
-from replog.sim.world import World
+from replog.sim.scheduler import World
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 

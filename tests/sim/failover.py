@@ -15,13 +15,13 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.sim.checkers import ProtocolChecker
-from replog.sim.conditions import HostOptions
-from replog.sim.host import Host
+from replog.sim.checkers.protocol import ProtocolChecker
+from replog.sim.host.host import Host
+from replog.sim.host.options import HostOptions
 from replog.sim.log_disk import SimDisk
 from replog.sim.network import Network, Weather
+from replog.sim.scheduler import World
 from replog.sim.workload import RegisterWorkload
-from replog.sim.world import World
 
 
 class Failover(NamedTuple):

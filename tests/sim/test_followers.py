@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from replog.paxos.ballot import Slot
-from replog.sim.checkers import ViolationFound
-from replog.sim.client_links import LinkWeather
-from replog.sim.followers import Follower
+from replog.sim.checkers.protocol import ViolationFound
+from replog.sim.clients.links import LinkWeather
+from replog.sim.clients.subscriber import Follower
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 from replog.wire.client_messages import Entries, LogEntry

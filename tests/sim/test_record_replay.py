@@ -29,8 +29,8 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Promise, SnapshotChunk
 from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.values import Batch, encode_value
-from replog.sim.conditions import HostOptions
-from replog.sim.ports import SimLogPort
+from replog.sim.host.disk_ports import SimLogPort
+from replog.sim.host.options import HostOptions
 from replog.sim.record_replay import RecordReplay, replay_record
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload

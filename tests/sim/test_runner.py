@@ -14,7 +14,7 @@ from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError, Lacking
 from replog.sim import SeedResult, replay, run_seed, run_seeds
-from replog.sim.checkers import ViolationFound
+from replog.sim.checkers.protocol import ViolationFound
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 
@@ -231,7 +231,7 @@ def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr("replog.sim.elsewhere._processes", {})
+    monkeypatch.setattr("replog.sim.hash_seed_check._processes", {})
     monkeypatch.setattr(subprocess, "Popen", refuse)
     with pytest.raises(Lacking, match=r"Too many open files\. That is no violation"):
         run_seed(0, steps=50)

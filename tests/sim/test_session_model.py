@@ -10,7 +10,7 @@ from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpen
 from replog.apply.submissions import Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch
-from replog.sim.session_model import Place, Ran, SessionModel
+from replog.sim.checkers.session_model import Place, Ran, SessionModel
 from replog.state_machine import Command
 
 KEY = b"k" * 16

@@ -1,7 +1,7 @@
 """What one client says to the nodes and hears from them, without I/O or a clock: its session, its reads and its
 connection as one machine.
 
-Whoever holds the link (``traffic`` in programs, ``sim.traffic`` in simulated time) tells it what happens, sends what it
+Whoever holds the link (``traffic`` in programs, ``sim.clients.io_loop`` in simulated time) tells it what happens, sends what it
 hands out, and ends the link when it says so. So the simulator's clients are the clients that programs run.
 
 Never: open a link, read a clock, wait.

@@ -7,7 +7,7 @@ which it first met the node. So the node asks them in two situations:
 - A peer refuses a link. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
 
 This module makes the decisions and does no I/O. ``identity_requests`` sends the requests in production, and
-``sim.peer_links`` sends them in the simulator.
+``sim.host.peer_port`` sends them in the simulator.
 """
 
 from __future__ import annotations

@@ -18,10 +18,9 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import Message
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
-
-from .checkers import Violation, ViolationFound
-from .violations import violation
-from .workload import Unsteady
+from replog.sim.checkers.protocol import Violation, ViolationFound
+from replog.sim.checkers.violations import violation
+from replog.sim.workload import Unsteady
 
 if TYPE_CHECKING:
     from .host import Host

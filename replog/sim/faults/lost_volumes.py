@@ -7,12 +7,12 @@ from typing import Final
 
 from replog.node.driver.identity_check import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
+from replog.sim.host.host import REFORMATTED_INCARNATION, Host
+from replog.sim.log_disk import SimDisk
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .disk_faults import DiskFaults
-from .ground import Ground
-from .host import REFORMATTED_INCARNATION, Host
-from .log_disk import SimDisk
+from .disk import DiskFaults
+from .targets import Ground
 
 DURATION_S: Final = UNREACHABLE_WAIT_S / 2
 """Long enough for an election. Too short for the reformatted nodes to give up on the survivor, which would be the case

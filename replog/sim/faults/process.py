@@ -8,7 +8,7 @@ from collections.abc import Callable
 from replog.node.interface.events import HandOver
 from replog.paxos.ballot import NodeId, node_name
 
-from .ground import Ground
+from .targets import Ground
 
 _TEN_YEARS_MS = 10 * 365 * 86_400_000
 

@@ -18,14 +18,14 @@ from replog.client.options import ClientOptions
 from replog.errors import Overloaded
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
+from replog.sim.checkers.linearizability import History
+from replog.sim.checkers.session_model import Place
+from replog.sim.host.host import Host
+from replog.sim.scheduler import World
+from replog.sim.workload import Workload
 
-from .client_links import LinkWeather
-from .history import History
-from .host import Host
-from .session_model import Place
-from .traffic import SimTraffic
-from .workload import Workload
-from .world import World
+from .io_loop import SimTraffic
+from .links import LinkWeather
 
 RESTART_LOOK_S = 0.25
 READS_MAX = 2

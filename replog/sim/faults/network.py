@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId
 
-from .ground import Ground
+from .targets import Ground
 
 
 class LinkFaults:

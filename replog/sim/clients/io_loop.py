@@ -23,11 +23,11 @@ from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
+from replog.sim.host.host import Host, address_of
+from replog.sim.scheduler import World
 from replog.wire.client_messages import NodeMessage, NotLeader, QueryRefused
 
-from .client_links import ClientLink, LinkWeather
-from .host import Host, address_of
-from .world import World
+from .links import ClientLink, LinkWeather
 
 DIAL_AGAIN_S = 0.01
 """How often a frozen node that is dialled is looked at."""

@@ -30,8 +30,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
 from replog.paxos.watermark import Memory
-
-from .network import ARRIVING_S
+from replog.sim.network import ARRIVING_S
 
 if TYPE_CHECKING:
     from .host import Host

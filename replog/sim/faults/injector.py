@@ -12,17 +12,17 @@ from collections import Counter
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
+from replog.sim.host.host import Host
+from replog.sim.host.options import DiskWeather
+from replog.sim.network import Network
+from replog.sim.scheduler import World
 
-from .conditions import DiskWeather
-from .disk_faults import DiskFaults
-from .ground import Ground
-from .host import Host
-from .link_faults import LinkFaults
-from .member_faults import MemberFaults
-from .network import Network
-from .process_faults import ProcessFaults
-from .volume_faults import VolumeFaults
-from .world import World
+from .disk import DiskFaults
+from .lost_volumes import VolumeFaults
+from .membership import MemberFaults
+from .network import LinkFaults
+from .process import ProcessFaults
+from .targets import Ground
 
 
 class Faults:

@@ -14,16 +14,15 @@ import msgspec
 from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, session_key
 from replog.paxos.ballot import NodeId
+from replog.sim.checkers.linearizability import History
+from replog.sim.checkers.protocol import Violation, ViolationFound
+from replog.sim.host.client_port import SimLink
+from replog.sim.host.host import Host
+from replog.sim.scheduler import World
 from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
 
-from .checkers import Violation, ViolationFound
-from .client_doors import SimLink
-from .history import History
-from .host import Host
-from .world import World
-
 if TYPE_CHECKING:
-    from .clients import Client
+    from .client import Client
 
 _SETTINGS_SHARE = 0.1
 """Of its visits, on which it says what holds for all sessions, too."""

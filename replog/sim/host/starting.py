@@ -13,7 +13,7 @@ from replog.paxos.ballot import node_name
 from replog.paxos.recovered_state import Recovered
 from replog.storage.log.journal.store import JournaledLogStore
 
-from .watched import WatchedApplier
+from .instrumentation import WatchedApplier
 
 if TYPE_CHECKING:
     from .host import Host

@@ -4,7 +4,7 @@ The order of a set of strings follows PYTHONHASHSEED, which is drawn anew for ev
 simulation live in one process and agree on an order that real replicas would not. So the log of a run is given to
 processes whose hash seeds are fixed, and what they make of it is compared.
 
-``python -m replog.sim.elsewhere`` is the other end: it reads logs on its input until that ends.
+``python -m replog.sim.hash_seed_check`` is the other end: it reads logs on its input until that ends.
 """
 
 from __future__ import annotations

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId, node_name
+from replog.sim.host.host import Host
+from replog.sim.host.options import DiskWeather
 
-from .conditions import DiskWeather
-from .ground import Ground
-from .host import Host
+from .targets import Ground
 
 
 class DiskFaults:

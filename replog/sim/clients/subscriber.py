@@ -10,12 +10,12 @@ from collections import Counter
 
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.values import genesis_of
+from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
+from replog.sim.host.host import Host
+from replog.sim.scheduler import World
 from replog.wire.client_messages import Entries, Follow, LogEntry, MembersChanged, NodeMessage, NotLeader, Pong
 
-from .checkers import ProtocolChecker, Violation, ViolationFound
-from .client_links import ClientLink, LinkWeather
-from .host import Host
-from .world import World
+from .links import ClientLink, LinkWeather
 
 DELAY_S = 0.0003
 PATIENCE_S = 0.3

@@ -30,12 +30,12 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value
+from replog.sim.workload import UNSTEADY, Workload
 from replog.state_machine import Command, State, StateMachine, StateView
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .checkers import ProtocolChecker, Violation, ViolationFound
+from .protocol import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
-from .workload import UNSTEADY, Workload
 
 ATTEMPTS_PER_S_MAX = 100
 """More than a client that is sent from one node to the next has reason for."""

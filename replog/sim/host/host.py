@@ -24,21 +24,21 @@ from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
 from replog.paxos.replica import Replica
+from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
+from replog.sim.log_disk import SimDisk
+from replog.sim.network import Network
+from replog.sim.scheduler import World
+from replog.sim.workload import Findings, Workload
 from replog.state_machine import StateMachine
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .checkers import ProtocolChecker, Violation, ViolationFound
-from .client_doors import FarEnd, SimClients, SimLink
-from .conditions import DiskWeather, HostOptions
-from .log_disk import SimDisk
-from .network import Network
-from .peer_links import SimPeers
-from .ports import Killed, SimLogPort, SimStatePort
+from .client_port import FarEnd, SimClients, SimLink
+from .disk_ports import Killed, SimLogPort, SimStatePort
+from .instrumentation import StoryLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
+from .options import DiskWeather, HostOptions
+from .peer_port import SimPeers
 from .starting import Starts
-from .watched import StoryLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
-from .workload import Findings, Workload
-from .world import World
 
 MEASURED_EACH = 4
 """Flushes of the state between two looks at what is kept in memory."""

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
 from replog.node.interface.validation import check_client_messages
+from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
-
-from .checkers import Violation, ViolationFound
 
 if TYPE_CHECKING:
     from .host import Host

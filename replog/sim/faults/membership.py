@@ -9,8 +9,8 @@ from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Member, Membership
 
-from .disk_faults import DiskFaults
-from .ground import Ground
+from .disk import DiskFaults
+from .targets import Ground
 
 VOTERS_MAX = 5
 REJOIN_RATE = 0.5

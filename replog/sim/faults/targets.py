@@ -10,10 +10,9 @@ from collections.abc import Callable, Collection
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
-
-from .host import Host
-from .network import Network
-from .world import World
+from replog.sim.host.host import Host
+from replog.sim.network import Network
+from replog.sim.scheduler import World
 
 ASKED_S = 0.5
 """A slow process reads what it is asked so late."""

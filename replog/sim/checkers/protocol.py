@@ -19,9 +19,9 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, decode_membership, stamp_of
+from replog.sim.disk import SimLogStore
 
-from .disk import SimLogStore
-from .member_checks import MembershipChecker
+from .membership import MembershipChecker
 from .read_checks import ReadChecker
 from .violations import Violation as Violation
 from .violations import ViolationFound as ViolationFound

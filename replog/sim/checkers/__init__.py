@@ -1,0 +1,1 @@
+"""Checkers for protocol invariants, sessions and linearizability."""

@@ -1,0 +1,1 @@
+"""Fault injection for disks, the network, processes and membership."""

@@ -1,0 +1,1 @@
+"""One simulated node process and its ports."""

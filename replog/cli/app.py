@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import cyclopts
 
-from replog.cli_kit.running import add_command, new_app, run
+from replog.cli_kit.runner import add_command, new_app, run
 
 _STARTING = cyclopts.Group("Start", sort_key=1)
 _USING = cyclopts.Group("Use", sort_key=2)

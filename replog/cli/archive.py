@@ -11,7 +11,7 @@ from cyclopts import Parameter
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds
 from replog.cli_kit.printing import done, note, print_json, print_line, print_text
-from replog.cli_kit.stopping import stopped_by_signals
+from replog.cli_kit.signals import stopped_by_signals
 from replog.errors import Damaged, Refused
 from replog.wire.status import format_moment
 

@@ -110,7 +110,7 @@ async def _dev(plan: _Plan, is_json: bool) -> None:
     import trio
 
     from replog import local_cluster
-    from replog.cli_kit.stopping import stopped_by_signals
+    from replog.cli_kit.signals import stopped_by_signals
 
     tracebacks = TracebackReader(plan.data_dir)
     with stopped_by_signals():

@@ -16,7 +16,7 @@ from cyclopts import Parameter
 
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, note, print_json, print_text
-from replog.cli_kit.running import cause_of
+from replog.cli_kit.runner import cause_of
 from replog.errors import ConfigError, ReplogError, Unavailable
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.wire.addresses import check_member_address

@@ -18,7 +18,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.log_sink import log_through_sink
 from replog.cli_kit.logging_setup import configure_logging
 from replog.cli_kit.options import LogFormatOption, LogLevelOption, WholeNumber
-from replog.cli_kit.running import cause_of, is_trouble, next_step, settle_in, trouble_of, write_no_core_dumps
+from replog.cli_kit.runner import cause_of, is_trouble, next_step, settle_in, trouble_of, write_no_core_dumps
 from replog.command_start import end_at_once
 from replog.errors import ConfigError, ReplogError, StorageError
 
@@ -153,7 +153,7 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
     import structlog
     import trio
 
-    from replog.cli_kit.stopping import stopped_by_signals
+    from replog.cli_kit.signals import stopped_by_signals
     from replog.embedding import run_replica
 
     nodes: list[Node] = []

@@ -67,7 +67,7 @@ async def _submit(endpoints: tuple[str, ...], payload: bytes, timeout_s: float, 
 
 
 async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: _Printer) -> int:
-    from replog.cli_kit.running import is_trouble, trouble_of
+    from replog.cli_kit.runner import is_trouble, trouble_of
     from replog.client import connect
 
     from . import payloads

@@ -36,8 +36,8 @@ from .printing import (
     stdout_console,
     typed,
 )
-from .running import add_command, new_app, run, settle_in, write_no_core_dumps
-from .stopping import stopped_by_signals
+from .runner import add_command, new_app, run, settle_in, write_no_core_dumps
+from .signals import stopped_by_signals
 
 __all__ = [
     "DEV_ENDPOINTS",

@@ -86,7 +86,7 @@ def stderr_console() -> Console:
 
 
 def _console(*, is_stderr: bool) -> Console:
-    from .plain_console import PlainConsole
+    from .console import PlainConsole
 
     columns = os.environ.get("COLUMNS", "")
     stream = sys.stderr if is_stderr else sys.stdout

@@ -337,7 +337,7 @@ def test_ctrl_c_within_a_command_is_an_exception(tmp_path: Path) -> None:
     """The command decides what it means."""
     text = """
 import os
-from replog.cli_kit.running import run
+from replog.cli_kit.runner import run
 def app(tokens):
     try: os.kill(os.getpid(), 2)
     except KeyboardInterrupt: return 7

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from replog.cli_kit.stopping import stopped_by_signals
+from replog.cli_kit.signals import stopped_by_signals
 from replog.command_start import pass_over
 
 
@@ -64,7 +64,7 @@ def test_the_second_signal_ends_what_hangs(hang: str) -> None:
     program = f"""
 import time, trio
 from replog.cli_kit import stopping
-from replog.cli_kit.stopping import stopped_by_signals
+from replog.cli_kit.signals import stopped_by_signals
 from replog.command_start import end_at_once
 stopping.ONE_WISH_S = 0.0
 async def main():

@@ -21,7 +21,7 @@ from typing import NoReturn
 import pytest
 from crc32c import crc32c
 
-from replog.cli_kit.running import next_step
+from replog.cli_kit.runner import next_step
 from replog.errors import Lacking, Refused, StorageFull
 from replog.node.driver.reconcile import reconcile
 from replog.paxos.ballot import Ballot, Slot

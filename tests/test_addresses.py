@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import replog
-from replog.cli.init import parse_members
+from replog.cli.node.init import parse_members
 from replog.cli_kit import parse_endpoints
 from replog.config import ReplicaConfig
 from replog.errors import ConfigError

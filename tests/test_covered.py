@@ -37,7 +37,7 @@ def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
     assert failed({**good(), **session}) == ["the client's session"]
     paxos = {file: low for file in good() if file.startswith("replog/paxos/")}
     assert failed({**good(), **paxos}) == ["the core"]
-    assert failed({**good(), "replog/cli/dev.py": low}) == []
+    assert failed({**good(), "replog/cli/node/dev.py": low}) == []
     enough = counted(covered=PERCENT_MIN, branches=PERCENT_MIN)
     assert failed({**good(), "replog/node/driver/driver.py": enough}) == []
 

@@ -17,55 +17,55 @@ _CHECKING = cyclopts.Group("Check", sort_key=6)
 _ABOUT = cyclopts.Group("About", sort_key=7)
 
 _COMMANDS = (
-    (_STARTING, "dev", "dev:dev", "Start a whole cluster on this machine and show it live."),
-    (_STARTING, "init", "init:init", "Format a data directory for one node, once in its life."),
-    (_STARTING, "join", "join:join", "Add a node to a running cluster."),
-    (_STARTING, "rejoin", "join:rejoin", "Bring back a node that can't trust its log."),
-    (_STARTING, "serve", "serve:serve", "Run one replica until SIGTERM or Ctrl-C."),
-    (_USING, "submit", "submit:submit", "Submit commands to the state machine."),
-    (_USING, "query", "query:query", "Ask the state machine."),
-    (_WATCHING, "status", "status:status", "Show whether a cluster is healthy, and every node."),
-    (_WATCHING, "top", "top:top", "Show what every node does, live."),
-    (_KEEPING, "archive", "archive:archive", "Write the log down as it grows."),
-    (_KEEPING, "restore", "restore:restore", "Begin a new cluster with what a backup has."),
-    (_STORAGE, "inspect", "directory:inspect", "Show whose directory it is and what is in it."),
-    (_STORAGE, "verify", "directory:verify", "Check every record of a directory, reading only."),
-    (_CHECKING, "sim", "sim:sim", "Run the real core through every fault there is."),
+    (_STARTING, "dev", "node.dev:dev", "Start a whole cluster on this machine and show it live."),
+    (_STARTING, "init", "node.init:init", "Format a data directory for one node, once in its life."),
+    (_STARTING, "join", "cluster.join:join", "Add a node to a running cluster."),
+    (_STARTING, "rejoin", "cluster.join:rejoin", "Bring back a node that can't trust its log."),
+    (_STARTING, "serve", "node.serve:serve", "Run one replica until SIGTERM or Ctrl-C."),
+    (_USING, "submit", "data.submit:submit", "Submit commands to the state machine."),
+    (_USING, "query", "data.query:query", "Ask the state machine."),
+    (_WATCHING, "status", "cluster.status:status", "Show whether a cluster is healthy, and every node."),
+    (_WATCHING, "top", "cluster.top:top", "Show what every node does, live."),
+    (_KEEPING, "archive", "data.archive:archive", "Write the log down as it grows."),
+    (_KEEPING, "restore", "data.restore:restore", "Begin a new cluster with what a backup has."),
+    (_STORAGE, "inspect", "node.inspect:inspect", "Show whose directory it is and what is in it."),
+    (_STORAGE, "verify", "node.inspect:verify", "Check every record of a directory, reading only."),
+    (_CHECKING, "sim", "node.sim:sim", "Run the real core through every fault there is."),
     (_CHECKING, "completion", "completion:completion", "Print a shell's completion script."),
 )
 _MEMBER_COMMANDS = (
-    ("list", "member:list_members", "Show who belongs, as the log says it."),
-    ("add", "member:add", "Let a node follow, without a vote."),
-    ("promote", "member:promote", "Let learners vote, in one step."),
-    ("remove", "member:remove", "Take a node out, for good."),
-    ("replace", "member:replace", "Let a learner vote in the place of a node."),
-    ("set-address", "member:set_address", "Say where a member is reached."),
-    ("wait", "member:wait", "Wait until a member has caught up."),
+    ("list", "cluster.member:list_members", "Show who belongs, as the log says it."),
+    ("add", "cluster.member:add", "Let a node follow, without a vote."),
+    ("promote", "cluster.member:promote", "Let learners vote, in one step."),
+    ("remove", "cluster.member:remove", "Take a node out, for good."),
+    ("replace", "cluster.member:replace", "Let a learner vote in the place of a node."),
+    ("set-address", "cluster.member:set_address", "Say where a member is reached."),
+    ("wait", "cluster.member:wait", "Wait until a member has caught up."),
 )
-_TRANSFER = (("transfer", "leader:transfer", "Hand over; wait until another leads."),)
-_TAIL = (("tail", "log:tail", "Print chosen slots, as they stand or as they grow."),)
-_CHECK = (("check", "config_check:check", "Check a file, show every setting."),)
+_TRANSFER = (("transfer", "cluster.leader:transfer", "Hand over; wait until another leads."),)
+_TAIL = (("tail", "data.log:tail", "Print chosen slots, as they stand or as they grow."),)
+_CHECK = (("check", "node.config_check:check", "Check a file, show every setting."),)
 _CERT_COMMANDS = (
-    ("ca", "cert:ca", "Make a cluster's authority, or replace it."),
-    ("node", "cert:node", "Make certificates for nodes."),
-    ("client", "cert:client", "Make certificates for clients."),
-    ("list", "cert:list_", "Show whom there are certificates for."),
-    ("check", "cert:check", "Check certificates and their keys."),
-    ("renew", "cert:renew", "Make new ones in their place."),
+    ("ca", "cluster.cert:ca", "Make a cluster's authority, or replace it."),
+    ("node", "cluster.cert:node", "Make certificates for nodes."),
+    ("client", "cluster.cert:client", "Make certificates for clients."),
+    ("list", "cluster.cert:list_", "Show whom there are certificates for."),
+    ("check", "cluster.cert:check", "Check certificates and their keys."),
+    ("renew", "cluster.cert:renew", "Make new ones in their place."),
 )
 _BACKUP_COMMANDS = (
-    ("create", "backup:create", "Save a running cluster's state to a file."),
-    ("inspect", "backup:inspect", "Show what a backup is."),
-    ("verify", "backup:verify", "Show that it can be restored, by doing it."),
-    ("install", "backup:install", "Give a stopped node the state of one."),
-    ("prune", "backup:prune", "Delete the backups that nobody needs any more."),
+    ("create", "data.backup:create", "Save a running cluster's state to a file."),
+    ("inspect", "data.backup:inspect", "Show what a backup is."),
+    ("verify", "data.backup:verify", "Show that it can be restored, by doing it."),
+    ("install", "data.backup:install", "Give a stopped node the state of one."),
+    ("prune", "data.backup:prune", "Delete the backups that nobody needs any more."),
 )
 _RECOVER_COMMANDS = (
-    ("survey", "recover:survey", "See what is left, and write a plan."),
-    ("apply", "recover:apply", "Begin a new cluster as the plan says."),
-    ("verify", "recover:verify", "Compare it with the plan."),
+    ("survey", "data.recover:survey", "See what is left, and write a plan."),
+    ("apply", "data.recover:apply", "Begin a new cluster as the plan says."),
+    ("verify", "data.recover:verify", "Compare it with the plan."),
 )
-_BUNDLE = (("bundle", "debug_bundle:bundle", "Gather what all nodes know of themselves in one file."),)
+_BUNDLE = (("bundle", "cluster.debug_bundle:bundle", "Gather what all nodes know of themselves in one file."),)
 _GROUPS = (
     (_WATCHING, "leader", "Move leadership.", _TRANSFER),
     (_WATCHING, "member", "See and change who belongs.", _MEMBER_COMMANDS),

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog.backup.segment_file import SegmentWriter
-from replog.cli.archive import _tell
+from replog.cli.data.archive import _tell
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock
 

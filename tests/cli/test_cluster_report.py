@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from replog.cli.status import exit_code
+from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.net.link import HANGS

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, cast
 import pytest
 
 from replog import LocalCluster
-from replog.cli.dev import REPLICAS_MAX, _Keeper, how_it_ended, last_failure
+from replog.cli.node.dev import REPLICAS_MAX, _Keeper, how_it_ended, last_failure
 from replog.errors import ConfigError, Unavailable
 from replog.local_cluster.workdir import machine_in
 from replog.paxos.ballot import NodeId

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.dev_tracebacks import TracebackReader
+from replog.cli.support.tracebacks import TracebackReader
 
 from .conftest import Replog
 from .test_dev import dev, free_ports, healthy

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from replog.apply.submissions import Commands, OpenSession
-from replog.cli.log_entry import PREVIEW_CHARACTERS, entry_fields, entry_line, preview
+from replog.cli.support.entry_view import PREVIEW_CHARACTERS, entry_fields, entry_line, preview
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
 from replog.paxos.values import NO_OP, Batch, encode_value

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from replog.cli import member_waits
-from replog.cli.member_waits import is_near
+from replog.cli.support import catch_up_wait
+from replog.cli.support.catch_up_wait import is_near
 from replog.client.admin.cluster_report import judge
 from replog.errors import Unavailable
 
@@ -29,8 +29,8 @@ async def test_a_hanging_survey_does_not_extend_the_timeout(
     async def hang(*_: object, **__: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(member_waits, "survey", hang)
-    deadline = member_waits.Deadline.in_seconds(3)
+    monkeypatch.setattr(catch_up_wait, "survey", hang)
+    deadline = catch_up_wait.Deadline.in_seconds(3)
     with trio.fail_after(3.01), pytest.raises(Unavailable):
-        await member_waits.wait_until_near("n4", ("a:1",), deadline.left_s)
+        await catch_up_wait.wait_until_near("n4", ("a:1",), deadline.left_s)
     assert deadline.left_s == 0

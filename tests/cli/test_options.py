@@ -12,7 +12,7 @@ import pytest
 from cyclopts import Parameter
 
 from replog.cli.app import _COMMANDS, _GROUPS
-from replog.cli.init import parse_members
+from replog.cli.node.init import parse_members
 from replog.cli_kit import parse_endpoints
 from replog.cli_kit.options import parse_range
 from replog.errors import ConfigError

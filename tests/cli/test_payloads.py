@@ -9,7 +9,7 @@ from threading import Timer
 
 import pytest
 
-from replog.cli import payloads
+from replog.cli.support import payloads
 from replog.client import Receipt
 from replog.errors import Unavailable
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.cli.status import exit_code
+from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import survey
 from replog.paxos.cluster_identity import Lineage
 

@@ -20,7 +20,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from replog.cli.serve import run_until_signal
+from replog.cli.node.serve import run_until_signal
 from replog.config import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership

@@ -12,7 +12,7 @@ import pytest
 import trio
 from rich.console import Console
 
-from replog.cli.top import fields, render
+from replog.cli.cluster.top import fields, render
 from replog.client.admin.status_poll import Sight, look
 from replog.wire.status import Activity, SlowSlot
 

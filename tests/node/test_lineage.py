@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 import replog
 from replog.apply.applier import Applier
-from replog.cli.join import rejoin
+from replog.cli.cluster.join import rejoin
 from replog.errors import Refused
 from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
-from replog.cli.status import exit_code
+from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import look, survey
 from replog.storage.datadir.inspection import is_sound
 from replog.storage.datadir.layout import format_directory, read_identity

@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from cyclopts import Parameter
 
+from replog.cli.support.machine_loader import find_modules_here
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Range, WholeNumber
 from replog.cli_kit.printing import new_table, note, print_json, print_line, print_table, print_text, stderr_console
 from replog.errors import ConfigError
-
-from .machine import find_modules_here
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -64,7 +64,7 @@ def fields(sight: Sight) -> dict[str, Any]:
     """For ``--json``."""
     import attrs
 
-    from .cluster_view import shown_fields
+    from replog.cli.support.cluster_view import shown_fields
 
     report = sight.report
     answers_ms = _answers_ms(sight)
@@ -87,7 +87,7 @@ def render(sight: Sight, *, width: int) -> Group:
     """The verdict, and a row a node."""
     from rich.console import Group
 
-    from .cluster_view import NOTHING, Column, lag_text, member_table, state_text, verdict_line
+    from replog.cli.support.cluster_view import NOTHING, Column, lag_text, member_table, state_text, verdict_line
 
     answers_ms = _answers_ms(sight)
 

@@ -84,7 +84,7 @@ def _name(number: int) -> str:
 
 def _target_number(report: ClusterReport, target: str | None) -> int:
     """The node meant, 0 for any. Raises ``ConfigError`` if it is none that could lead."""
-    from .init import node_option
+    from replog.cli.node.init import node_option
 
     if target is None:
         return 0

@@ -96,9 +96,8 @@ def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowle
 
 
 def _print_entry(slot: int, value: bytes, *, is_json: bool) -> None:
+    from replog.cli.support.entry_view import entry_fields, entry_line
     from replog.cli_kit.printing import print_json, print_line
-
-    from .log_entry import entry_fields, entry_line
 
     if is_json:
         print_json(entry_fields(slot, value), is_line=True)

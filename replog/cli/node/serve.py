@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.support.machine_loader import configured_machine
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.log_sink import log_through_sink
 from replog.cli_kit.logging_setup import configure_logging
@@ -21,8 +22,6 @@ from replog.cli_kit.options import LogFormatOption, LogLevelOption, WholeNumber
 from replog.cli_kit.runner import cause_of, is_trouble, next_step, settle_in, trouble_of, write_no_core_dumps
 from replog.command_start import end_at_once
 from replog.errors import ConfigError, ReplogError, StorageError
-
-from .machine import configured_machine
 
 if TYPE_CHECKING:
     from replog import StateMachine

@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
-
-from .machine import machine_maker, print_replayed
 
 if TYPE_CHECKING:
     from replog.backup.disaster_recovery import RecoveryPlan

@@ -64,9 +64,8 @@ def bundle(
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Sight, dict[str, Any]]:
     """Raises ``Unavailable`` if nobody answers."""
+    from replog.cli.support.slow_slots_view import answered
     from replog.client.admin.status_poll import ask_part, look
-
-    from .slow import answered
 
     sight = answered(await look(endpoints, timeout_s=timeout_s))
     addresses = [member.address for member in sight.report.members if member.up]

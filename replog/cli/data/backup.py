@@ -7,15 +7,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from replog.cli.support.cluster_view import format_bytes
+from replog.cli.support.machine_loader import machine_maker
+from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import Damaged, Refused
 from replog.wire.status import format_moment
-
-from .cluster_view import format_bytes
-from .machine import machine_maker
-from .progress import bytes_progress
 
 if TYPE_CHECKING:
     from replog.backup import BackupFacts

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.support.machine_loader import load_machine
+from replog.cli.support.tracebacks import TracebackReader
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber
 from replog.cli_kit.printing import note, print_json, print_line, print_text, stdout_console, typed
@@ -21,9 +23,6 @@ from replog.cli_kit.shown import shown
 from replog.errors import ConfigError, ReplogError
 from replog.net.tls.credentials import FOLDER_VARIABLE
 from replog.wire.addresses import PORT_MAX
-
-from .dev_tracebacks import TracebackReader
-from .machine import load_machine
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -201,7 +200,7 @@ class _Keeper:
 
     async def obey(self) -> None:
         """Do what the keys say, one after the other."""
-        from .keys import typed_keys
+        from replog.cli.support.keyboard import typed_keys
 
         deeds = {"+": self._add, "-": self._remove, "k": self._kill}
         async for key in typed_keys():
@@ -328,8 +327,8 @@ class _Screen:
         from rich.console import Group
         from rich.text import Text
 
-        from .cluster_view import render_cluster
-        from .keys import can_be_steered
+        from replog.cli.support.cluster_view import render_cluster
+        from replog.cli.support.keyboard import can_be_steered
 
         lines: list[Any] = [render_cluster(report, width=width), ""]
         lines.append(Text("stop      Ctrl-C"))
@@ -379,7 +378,7 @@ async def _show_lines(screen: _Screen) -> None:
     """For a pipe or a log file: how to use the cluster once, then a line whenever something changed."""
     import trio
 
-    from .cluster_view import verdict_line
+    from replog.cli.support.cluster_view import verdict_line
 
     print_line(f"endpoints  {','.join(screen.cluster.endpoints)}")
     print_line(f"data       {screen.data_text}")

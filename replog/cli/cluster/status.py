@@ -45,7 +45,7 @@ def status(
     if slow and watch:
         raise ConfigError("--slow and --watch: the slowest commands are shown once; leave one out.")
     if slow:
-        from .slow import show_slow
+        from replog.cli.support.slow_slots_view import show_slow
 
         return show_slow(endpoints, timeout_s=timeout, is_json=json)
     if watch:
@@ -70,7 +70,7 @@ def exit_code(report: ClusterReport) -> ExitCode:
 
 
 def _print_report(report: ClusterReport) -> None:
-    from .cluster_view import render_cluster
+    from replog.cli.support.cluster_view import render_cluster
 
     print_text(render_cluster(report, width=stdout_console().width))
 
@@ -96,9 +96,8 @@ async def _watch_forever(
     import trio
     from rich.live import Live
 
+    from replog.cli.support.cluster_view import render_cluster
     from replog.client.admin.status_poll import report_fields, survey
-
-    from .cluster_view import render_cluster
 
     console = stdout_console()
     is_screen = console.is_terminal and not is_json

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Annotated
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.support.catch_up_wait import ASK_S, CATCH_UP_S, Deadline, ask_members, wait_until_near
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.cli_kit.runner import cause_of
 from replog.errors import ConfigError, ReplogError, Unavailable
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.wire.addresses import check_member_address
-
-from .member_waits import ASK_S, CATCH_UP_S, Deadline, ask_members, wait_until_near
 
 if TYPE_CHECKING:
     from replog.client import Client, Members

@@ -149,7 +149,7 @@ def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
 
 
 def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
-    from .machine import configured_machine
+    from replog.cli.support.machine_loader import configured_machine
 
     try:
         configured_machine(file, config.state_machine)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.support.catch_up_wait import CATCH_UP_S, LOOK_S, Deadline, ask_members, look_timeout_s, wait_until_near
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import ConfigError, Refused, ReplogError, Unavailable
@@ -30,8 +31,6 @@ from replog.joining.membership_changes import (
 )
 from replog.paxos.ballot import node_name, parse_node
 from replog.wire.addresses import check_member_address
-
-from .member_waits import CATCH_UP_S, LOOK_S, Deadline, ask_members, look_timeout_s, wait_until_near
 
 if TYPE_CHECKING:
     from replog.client import Client, Members
@@ -334,7 +333,7 @@ def _fields(members: Members) -> dict[str, object]:
 
 def _seen_fields(report: ClusterReport) -> dict[str, object]:
     """What the nodes say beside the log; of a member that nobody knows there is nothing."""
-    from .cluster_view import shown_fields
+    from replog.cli.support.cluster_view import shown_fields
 
     return {
         "nodes": {member.node: shown_fields(member, report) for member in report.members if member.belongs},
@@ -370,9 +369,8 @@ def advise(members: Members) -> None:
 
 
 def _print_members(members: Members, report: ClusterReport) -> None:
+    from replog.cli.support.cluster_view import NOTHING, lag_text, removed_text, state_text
     from replog.cli_kit.printing import new_table, print_table
-
-    from .cluster_view import NOTHING, lag_text, removed_text, state_text
 
     print_text(f"version {members.version}: {summary(members)}")
     table = new_table("NODE", "ROLE", "ADDRESS", "STATE", "BEHIND", right=["BEHIND"], whole=["ADDRESS"])

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.support.payloads import Hex, Lines
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.errors import CommandFailed, Lacking, ReplogError
-
-from .payloads import Hex, Lines
 
 if TYPE_CHECKING:
     from replog.client import Client, Receipt
@@ -49,7 +48,7 @@ def submit(
     """
     import trio
 
-    from . import payloads
+    from replog.cli.support import payloads
 
     printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
     if lines:
@@ -67,10 +66,9 @@ async def _submit(endpoints: tuple[str, ...], payload: bytes, timeout_s: float, 
 
 
 async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: _Printer) -> int:
+    from replog.cli.support import payloads
     from replog.cli_kit.runner import is_trouble, trouble_of
     from replog.client import connect
-
-    from . import payloads
 
     async with connect(endpoints, name=_NAME) as client, aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
         try:
@@ -131,9 +129,8 @@ class _Printer:
                     self._print_receipt(result)  # type: ignore[arg-type]
 
     def _print_receipt(self, receipt: Receipt) -> None:
+        from replog.cli.support.payloads import fields, shown
         from replog.cli_kit.printing import print_json, print_line
-
-        from .payloads import fields, shown
 
         if self._is_json:
             place = {"slot": receipt.slot, "offset": receipt.offset}

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.support.payloads import Hex, Lines
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.errors import CommandFailed, ReplogError
-
-from .payloads import Hex, Lines
 
 if TYPE_CHECKING:
     from replog.client import Consistency
@@ -48,7 +47,7 @@ def query(
     """
     import trio
 
-    from . import payloads
+    from replog.cli.support import payloads
 
     consistency: Consistency = "stale" if stale else "linearizable"
     look = _Look(is_hex=hex, is_json=json, is_many=lines)
@@ -70,9 +69,8 @@ class _Look:
         self.failed_count = 0
 
     def print(self, reply: bytes, applied_through: int) -> None:
+        from replog.cli.support.payloads import fields, shown
         from replog.cli_kit.printing import print_json, print_line
-
-        from .payloads import fields, shown
 
         if self._is_json:
             print_json({**fields(reply), "applied_through": applied_through}, is_line=self.is_many)
@@ -92,9 +90,8 @@ async def _query(
     endpoints: tuple[str, ...], words: list[bytes] | None, consistency: Consistency, timeout_s: float, look: _Look
 ) -> None:
     """Ask ``words``, or if there are none what the lines of standard input say."""
+    from replog.cli.support import payloads
     from replog.client import connect
-
-    from . import payloads
 
     async with connect(endpoints, name="replog query") as client:
 

@@ -9,15 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.node.init import node_option, parse_members
+from replog.cli.support.machine_loader import machine_maker, print_replayed
+from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.options import AsJson, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
-
-from .init import node_option, parse_members
-from .machine import machine_maker, print_replayed
-from .progress import bytes_progress
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

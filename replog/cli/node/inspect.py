@@ -8,12 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from replog.cli.support.entry_view import entry_fields, entry_line, members_text
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Range
 from replog.cli_kit.printing import print_json, print_text
 from replog.paxos.ballot import node_name
-
-from .log_entry import entry_fields, entry_line, members_text
 
 if TYPE_CHECKING:
     from replog.storage.datadir.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport

@@ -1,0 +1,1 @@
+"""Commands that read, write, back up and restore data."""

@@ -1,0 +1,1 @@
+"""Commands that run or inspect nodes on this host."""

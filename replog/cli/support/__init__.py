@@ -1,0 +1,1 @@
+"""Views and utilities that several commands share."""

@@ -19,9 +19,9 @@ from replog.errors import ReplogError
 from . import answers, commands, queries
 from .answers import Answer, InvalidQuery, NotFound
 from .commands import Wanted
-from .debts import find_debts
-from .life_cycle import Status
 from .limits import PAY_WITHIN_MS_DEFAULT
+from .model.refunds_due import find_debts
+from .order_status import Status
 from .queries import Query
 from .results import (
     BatchDone,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from .commands import Wanted
-from .life_cycle import Status
+from .order_status import Status
 
 
 class ProductQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from .life_cycle import Status
+from .order_status import Status
 
 
 class ProductStored(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):

@@ -15,9 +15,7 @@ import msgspec
 from replog.state_machine import Command as LogCommand
 from replog.state_machine import State, StateMachine, StateView
 
-from . import accounts, buying, cancelling, catalogue, keys, ordering
 from .answers import encode_answer
-from .audit import find_violations
 from .commands import (
     AdjustStock,
     Batch,
@@ -49,14 +47,18 @@ from .commands import (
     WithdrawProduct,
     decode_command,
 )
-from .expiry import expire_orders
-from .first_release import apply_old_command
-from .life_cycle import Action
+from .handlers import accounts, cancellations, catalogue, checkout, orders
+from .handlers.expiry import expire_orders
+from .handlers.first_release import apply_old_command
+from .handlers.idempotency import run_once
+from .handlers.invariants import find_violations
+from .handlers.queries import answer
 from .limits import BATCH_COMMANDS_MAX, EXPIRED_PER_COMMAND_MAX, SWEEP_MAX
-from .moment import Moment, moment_of
-from .once import run_once
+from .model import keys
+from .model.context import Moment, moment_of
+from .model.validation import identifier_refusal, is_identifier
+from .order_status import Action
 from .queries import decode_query
-from .reading import answer
 from .results import (
     BatchDone,
     FeedOpened,
@@ -68,7 +70,6 @@ from .results import (
     SingleResult,
     encode_result,
 )
-from .rules import identifier_refusal, is_identifier
 
 MALFORMED = encode_result(Malformed())
 
@@ -115,19 +116,19 @@ def run_batch(state: State, batch: Batch, moment: Moment) -> Result:
 def run_single(state: State, command: SingleCommand, moment: Moment) -> SingleResult:
     match command:
         case PlaceOrder():
-            return ordering.place_order(state, command, moment)
+            return orders.place_order(state, command, moment)
         case PayOrder():
-            return ordering.pay_order(state, command, moment)
+            return orders.pay_order(state, command, moment)
         case TryPayment():
-            return ordering.try_payment(state, command)
+            return orders.try_payment(state, command)
         case ShipOrder(order=order, units=units):
-            return ordering.advance_order(state, order, Action.SHIP, moment, units)
+            return orders.advance_order(state, order, Action.SHIP, moment, units)
         case DeliverOrder(order=order):
-            return ordering.advance_order(state, order, Action.DELIVER, moment)
+            return orders.advance_order(state, order, Action.DELIVER, moment)
         case CancelOrder(order=order):
-            return ordering.advance_order(state, order, Action.CANCEL, moment)
+            return orders.advance_order(state, order, Action.CANCEL, moment)
         case RefundOrder(order=order):
-            return ordering.advance_order(state, order, Action.REFUND, moment)
+            return orders.advance_order(state, order, Action.REFUND, moment)
         case PutProduct():
             return catalogue.put_product(state, command, moment)
         case WithdrawProduct():
@@ -139,17 +140,17 @@ def run_single(state: State, command: SingleCommand, moment: Moment) -> SingleRe
         case ExpireOrders(orders_max=orders_max):
             return expire(state, orders_max, moment)
         case CheckOut():
-            return buying.check_out(state, command, moment)
+            return checkout.check_out(state, command, moment)
         case SetCart():
-            return buying.set_cart(state, command)
+            return checkout.set_cart(state, command)
         case FillCart():
-            return buying.fill_cart(state, command)
+            return checkout.fill_cart(state, command)
         case SetTerms():
-            return buying.set_terms(state, command)
+            return checkout.set_terms(state, command)
         case CancelLines() | ReturnLines():
-            return cancelling.cancel_lines(state, command, moment)
+            return cancellations.cancel_lines(state, command, moment)
         case RefundLines():
-            return cancelling.refund_lines(state, command, moment)
+            return cancellations.refund_lines(state, command, moment)
         case SignUp():
             return accounts.sign_up(state, command, moment)
         case ChangeLogin():

@@ -39,7 +39,7 @@ from .commands import (
     WithdrawProduct,
     encode_command,
 )
-from .life_cycle import Status
+from .order_status import Status
 from .queries import (
     AdjustmentsQuery,
     AuditQuery,

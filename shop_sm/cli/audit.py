@@ -20,7 +20,7 @@ from replog.cli_kit import (
     print_text,
 )
 from replog.errors import ReplogError, Unavailable
-from shop_sm.auditing import ReplicaAudit, audit_replica, disagreements
+from shop_sm.tools.replica_audit import ReplicaAudit, audit_replica, disagreements
 
 from .connecting import LogReplica, all_replicas
 from .presenting import fields_of

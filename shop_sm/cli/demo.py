@@ -30,10 +30,10 @@ from replog.cli_kit import (
     stderr_console,
 )
 from replog.errors import ConfigError, Unavailable
-from shop_sm.cdnow import Import, KnownTotals, totals_of
 from shop_sm.client import Consistency, LogClient, Reply, ShopClient
-from shop_sm.loading import OUTSTANDING, Loader, Progress
-from shop_sm.money import format_money
+from shop_sm.model.money import format_money
+from shop_sm.tools.cdnow import Import, KnownTotals, totals_of
+from shop_sm.tools.importer import OUTSTANDING, Loader, Progress
 
 from .load import read_import
 

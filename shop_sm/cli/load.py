@@ -22,10 +22,10 @@ from replog.cli_kit import (
     stderr_console,
 )
 from replog.errors import ConfigError
-from shop_sm.cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
-from shop_sm.loading import OUTSTANDING, WINDOW, Loader, Progress
-from shop_sm.money import format_money
-from shop_sm.rules import IDENTIFIER_WORDS, is_identifier
+from shop_sm.model.money import format_money
+from shop_sm.model.validation import IDENTIFIER_WORDS, is_identifier
+from shop_sm.tools.cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
+from shop_sm.tools.importer import OUTSTANDING, WINDOW, Loader, Progress
 
 from .connecting import open_shop
 

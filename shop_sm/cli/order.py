@@ -12,9 +12,9 @@ from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, Timeout, W
 from replog.errors import ConfigError
 from shop_sm.answers import NotFound, OrderAnswer
 from shop_sm.client import ShopClient
-from shop_sm.life_cycle import Action, Status
 from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
-from shop_sm.money import format_money
+from shop_sm.model.money import format_money
+from shop_sm.order_status import Action, Status
 from shop_sm.results import LinesRefunded, OrderAdvanced, RefundOwed, Refusal, TransitionRefused
 
 from .connecting import collect, with_shop

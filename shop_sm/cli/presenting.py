@@ -15,8 +15,8 @@ import msgspec
 
 from replog.cli_kit import ExitCode, done, new_table, note, print_json, print_table, print_text
 from shop_sm.answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
-from shop_sm.life_cycle import Status
-from shop_sm.money import format_money, format_percent
+from shop_sm.model.money import format_money, format_percent
+from shop_sm.order_status import Status
 from shop_sm.results import SingleResult
 
 if TYPE_CHECKING:

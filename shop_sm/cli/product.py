@@ -7,9 +7,9 @@ from replog.errors import ConfigError
 from shop_sm.answers import NotFound, ProductAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeProduct, PutProduct
-from shop_sm.money import format_money, parse_money
+from shop_sm.model.money import format_money, parse_money
+from shop_sm.model.spelling import one_name
 from shop_sm.results import ProductStored, Refusal, SingleResult
-from shop_sm.spelling import one_name
 
 from .connecting import collect, with_shop
 from .presenting import present, present_fields, present_list, products_table

@@ -12,8 +12,8 @@ from replog.errors import ConfigError, Refused
 from shop_sm.answers import NotFound, OrderAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import RefundLines, RefundOrder
-from shop_sm.debts import CANCELLED_WHOLE, refund_command
-from shop_sm.money import format_amount, format_money, parse_money
+from shop_sm.model.money import format_amount, format_money, parse_money
+from shop_sm.model.refunds_due import CANCELLED_WHOLE, refund_command
 from shop_sm.results import LinesRefunded, NothingOwed, OrderAdvanced, Refusal, SingleResult
 from shop_sm.web.paying import is_of_provider
 

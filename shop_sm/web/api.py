@@ -24,7 +24,7 @@ from shop_sm.commands import (
     Wanted,
     WithdrawProduct,
 )
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.results import LinesCancelled, OrderPlaced, ProductChanged, RefundOwed, Refusal, StockAdjusted
 
 from . import views

@@ -23,10 +23,10 @@ from shop_sm.commands import (
     Wanted,
     WithdrawProduct,
 )
-from shop_sm.currencies import DECIMALS
-from shop_sm.debts import find_debts
-from shop_sm.life_cycle import Status
 from shop_sm.limits import PAGE_MAX
+from shop_sm.model.currencies import DECIMALS
+from shop_sm.model.refunds_due import find_debts
+from shop_sm.order_status import Status
 from shop_sm.results import InvalidField, Refusal, TermsDiffer, TransitionRefused
 
 from .forms import (

@@ -17,8 +17,8 @@ import anyio
 from replog.errors import ReplogError
 from shop_sm.answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
 from shop_sm.commands import ExpireOrders, MarkRead, OpenFeed, RefundLines, RefundOrder
-from shop_sm.debts import MAY_OWE
-from shop_sm.life_cycle import Status
+from shop_sm.model.refunds_due import MAY_OWE
+from shop_sm.order_status import Status
 from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
 from shop_sm.results import OrdersExpired
 

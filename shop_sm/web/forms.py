@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 
 from shop_sm.limits import QUANTITY_MAX
-from shop_sm.money import parse_money
-from shop_sm.spelling import one_name
+from shop_sm.model.money import parse_money
+from shop_sm.model.spelling import one_name
 
 from .problems import Problem
 

@@ -15,8 +15,8 @@ from starlette.responses import Response
 from replog.errors import ReplogError
 from shop_sm import answers, queries
 from shop_sm.commands import CancelOrder, CheckOut, FillCart, SetCart, Wanted
-from shop_sm.life_cycle import Status
 from shop_sm.limits import PAGE_MAX, SHIP_TO_BYTES_MAX
+from shop_sm.order_status import Status
 from shop_sm.results import (
     CartDiffers,
     InvalidField,

@@ -24,10 +24,10 @@ import anyio
 
 from shop_sm.answers import OrderAnswer
 from shop_sm.commands import PayOrder, RefundOrder, TryPayment
-from shop_sm.life_cycle import Action, Status
 from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX, PAYMENTS_TRIED_MAX
+from shop_sm.model.validation import is_identifier
+from shop_sm.order_status import Action, Status
 from shop_sm.results import OrderAdvanced, RefundOwed, Refusal, SingleResult, TransitionRefused
-from shop_sm.rules import is_identifier
 
 from .json_lines import append_line, open_lines
 from .patience import PatientShop

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from markupsafe import Markup
 
-from shop_sm.money import format_money
+from shop_sm.model.money import format_money
 
 EPOCH = datetime.date(1970, 1, 1)
 WIDTH, HEIGHT = 720, 180

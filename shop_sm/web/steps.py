@@ -6,7 +6,7 @@ An answer that was lost is asked for again, here or by whoever clicked, and then
 from __future__ import annotations
 
 from shop_sm.commands import CancelOrder, DeliverOrder, ShipOrder
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, TransitionRefused
 
 Step = ShipOrder | DeliverOrder | CancelOrder

@@ -11,8 +11,6 @@ from typing import Annotated, Literal
 import msgspec
 
 from shop_sm import answers
-from shop_sm.currencies import DECIMALS
-from shop_sm.life_cycle import Status
 from shop_sm.limits import (
     ADJUSTMENT_MAX,
     DAY_MINOR_MAX,
@@ -25,7 +23,9 @@ from shop_sm.limits import (
     REASON_BYTES_MAX,
     SHIP_TO_BYTES_MAX,
 )
-from shop_sm.rules import IDENTIFIER
+from shop_sm.model.currencies import DECIMALS
+from shop_sm.model.validation import IDENTIFIER
+from shop_sm.order_status import Status
 
 Identifier = Annotated[str, msgspec.Meta(pattern=f"^{IDENTIFIER.pattern}$", min_length=1, max_length=64)]
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES_MAX)]

@@ -22,9 +22,9 @@ from itsdangerous import BadData, URLSafeTimedSerializer
 from shop_sm.answers import LoginAnswer, NotFound
 from shop_sm.commands import ChangeLogin, SignUp
 from shop_sm.limits import NAME_BYTES_MAX
+from shop_sm.model.spelling import one_name, one_spelling
 from shop_sm.queries import LoginQuery
 from shop_sm.results import NameTaken, Refusal
-from shop_sm.spelling import one_name, one_spelling
 
 from .patience import WITHIN_S, PatientShop
 from .problems import Problem, refused

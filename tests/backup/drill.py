@@ -25,10 +25,10 @@ from replog import LocalCluster, ask_status, connect, local_cluster
 from replog.local_cluster.workdir import CLUSTER_ID_FILE
 from shop_sm import ShopClient
 from shop_sm.answers import Totals, decode_answer
-from shop_sm.cdnow import Import, read_purchases, sample_file
 from shop_sm.cli.audit import audit_all
-from shop_sm.loading import Loader, Progress
 from shop_sm.queries import TotalsQuery, encode_query
+from shop_sm.tools.cdnow import Import, read_purchases, sample_file
+from shop_sm.tools.importer import Loader, Progress
 
 MACHINE = "shop_sm:Shop"
 DEADLINE_S = 120.0

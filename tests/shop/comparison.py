@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from shop_sm import commands as c
 from shop_sm.answers import CartAnswer
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.queries import CartQuery
 
 from .model import ModelShop

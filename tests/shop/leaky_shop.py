@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from replog.state_machine import Command, State
-from shop_sm import Shop, keys, records
+from shop_sm import Shop
 from shop_sm.commands import Batch, ShipOrder, decode_command
+from shop_sm.model import keys, records
 from shop_sm.workload import ShopWorkload
 
 

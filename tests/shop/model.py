@@ -13,7 +13,7 @@ import msgspec
 
 from shop_sm import commands as c
 from shop_sm import results as r
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 
 GOODS_ARE_SOLD = {Status.PAID, Status.SHIPPED, Status.DELIVERED}
 STEPS = {

@@ -9,12 +9,13 @@ import attrs
 import msgspec
 import pytest
 
-from shop_sm import auditing, keys, records
 from shop_sm.answers import AuditPage
-from shop_sm.auditing import ReplicaAudit, audit_replica, disagreements
 from shop_sm.cli.connecting import all_replicas
 from shop_sm.commands import PayOrder, PlaceOrder, RegisterCustomer, SetTerms, Wanted
+from shop_sm.model import keys, records
 from shop_sm.queries import AuditQuery
+from shop_sm.tools import replica_audit
+from shop_sm.tools.replica_audit import ReplicaAudit, audit_replica, disagreements
 from tests.cli.fake_nodes import fake_cluster
 
 from .shop_under_test import ShopUnderTest, stocked_shop
@@ -161,7 +162,7 @@ def test_pages_of_any_size_cover_every_record_once(limit: int) -> None:
 
 async def test_a_replica_that_moves_is_walked_again_and_never_called_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
     """Books of a walk over two states are not closed; a replica that comes to rest has its books closed."""
-    monkeypatch.setattr(auditing, "PAGE_RECORDS", 5)
+    monkeypatch.setattr(replica_audit, "PAGE_RECORDS", 5)
     shop = busy_shop()
     moves = 0
 

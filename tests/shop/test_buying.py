@@ -27,7 +27,7 @@ from shop_sm.commands import (
     Wanted,
 )
 from shop_sm.limits import REPLY_KEPT_MS
-from shop_sm.pricing import tax_minor
+from shop_sm.model.pricing import tax_minor
 from shop_sm.queries import AdjustmentsQuery, CartQuery, EventsQuery, LoginQuery, OrderQuery
 
 from .shop_under_test import ShopUnderTest, stocked_shop
@@ -250,7 +250,7 @@ def test_events_are_numbered_and_begin_when_somebody_listens(monkeypatch: pytest
     told = [(one.number, one.kind, one.subject) for one in page.events]
     assert told == [(1, "order.placed", "o-1"), (2, "order.cancelled", "o-1"), (3, "stock.adjusted", "tea")]
     assert (page.first, page.next_event) == (1, 4)
-    monkeypatch.setattr("shop_sm.moment.EVENTS_KEPT", 2)
+    monkeypatch.setattr("shop_sm.model.context.EVENTS_KEPT", 2)
     shop.do(AdjustStock("tea", 1, "found-1"))
     page = shop.ask(EventsQuery())
     assert isinstance(page, EventsPage)

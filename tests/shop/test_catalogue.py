@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from shop_sm import keys
 from shop_sm.answers import CustomerAnswer, OrderAnswer, OrdersPage, ProductAnswer
 from shop_sm.commands import (
     AdjustStock,
@@ -16,6 +15,7 @@ from shop_sm.commands import (
     Wanted,
     WithdrawProduct,
 )
+from shop_sm.model import keys
 from shop_sm.queries import CustomerOrdersQuery, CustomerQuery, OrderQuery, ProductQuery
 from shop_sm.results import (
     AdjustmentDiffers,
@@ -118,7 +118,7 @@ def test_stock_never_goes_below_zero_nor_above_its_bound() -> None:
 
 def test_units_received_stay_in_range(monkeypatch: pytest.MonkeyPatch) -> None:
     """The bound of units received is kept (lowered here, for reaching it takes nine million deliveries)."""
-    monkeypatch.setattr("shop_sm.catalogue.RECEIVED_MAX", 12)
+    monkeypatch.setattr("shop_sm.handlers.catalogue.RECEIVED_MAX", 12)
     shop = stocked_shop()
     assert isinstance(shop.do(AdjustStock("tea", 3, "delivery-2")), AmountTooLarge)
     assert shop.do(AdjustStock("tea", 2, "delivery-3")) == StockAdjusted("tea", 12)

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shop_sm import cdnow
 from shop_sm.commands import AdjustStock, PayOrder, PlaceOrder, PutProduct
 from shop_sm.results import BatchDone, Refusal
+from shop_sm.tools import cdnow
 
 from .shop_under_test import ShopUnderTest
 

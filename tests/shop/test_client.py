@@ -7,7 +7,7 @@ import pytest
 from shop_sm.answers import CartAnswer, CustomerAnswer, NotFound, OrderAnswer, ProductAnswer, StockAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import PutProduct, RegisterCustomer, ShipOrder
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.results import (
     CartChanged,
     CustomerRegistered,
@@ -95,7 +95,7 @@ async def test_lists_are_paged_unseen() -> None:
 @pytest.mark.parametrize("page_max", [1, 2, 1_000])
 async def test_whoever_is_owed_money_is_found(monkeypatch: pytest.MonkeyPatch, page_max: int) -> None:
     """For a whole order and for parts of others, wherever they stand, on several days and in two currencies."""
-    monkeypatch.setattr("shop_sm.debts.PAGE_MAX", page_max)
+    monkeypatch.setattr("shop_sm.model.refunds_due.PAGE_MAX", page_max)
     shop = await opened_shop()
     await shop.put_product("cup", "Cup", 100, "EUR")
     await shop.adjust_stock("cup", 1_000, "delivery-1")

@@ -18,8 +18,8 @@ from replog.cli_kit.shown import shown
 from shop_sm.cli.app import GROUPS, WORDS, build_app
 from shop_sm.client import ShopClient
 from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
+from shop_sm.model.spelling import one_name
 from shop_sm.queries import LoginQuery
-from shop_sm.spelling import one_name
 
 from .memory_log import MemoryLog
 

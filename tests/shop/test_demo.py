@@ -10,8 +10,8 @@ import sys
 import attrs
 import pytest
 
-from shop_sm.cdnow import KnownTotals, read_purchases, sample_file, totals_of
 from shop_sm.cli.demo import Outcome, Shown
+from shop_sm.tools.cdnow import KnownTotals, read_purchases, sample_file, totals_of
 
 KNOWN = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=24_409_194)
 DEADLINE_S = 120

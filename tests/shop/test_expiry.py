@@ -12,8 +12,8 @@ from shop_sm.commands import (
     RegisterCustomer,
     Wanted,
 )
-from shop_sm.life_cycle import Status
 from shop_sm.limits import EXPIRED_PER_COMMAND_MAX
+from shop_sm.order_status import Status
 from shop_sm.results import OrderAdvanced, OrderPlaced, OrdersExpired, OutOfStock, RefundOwed, TransitionRefused
 
 from .shop_under_test import ShopUnderTest, stocked_shop

@@ -9,11 +9,11 @@ import attrs
 import pytest
 
 from replog.errors import ConfigError
-from shop_sm import loading
-from shop_sm.cdnow import Import, KnownTotals, Purchase, read_purchases, sample_file, totals_of
 from shop_sm.client import ShopClient
 from shop_sm.commands import RegisterCustomer
-from shop_sm.loading import Loader
+from shop_sm.tools import importer
+from shop_sm.tools.cdnow import Import, KnownTotals, Purchase, read_purchases, sample_file, totals_of
+from shop_sm.tools.importer import Loader
 
 from .memory_log import MemoryLog
 from .shop_under_test import ShopUnderTest
@@ -54,7 +54,7 @@ async def test_an_interrupted_load_goes_on_where_it_must(
     seed: int, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Cancelled at any point, and again, a load that is run to its end shows the file's totals."""
-    monkeypatch.setattr(loading, "WINDOW", 64)
+    monkeypatch.setattr(importer, "WINDOW", 64)
     rng = random.Random(seed)
     imported, log = first_orders(600), MemoryLog(trouble=0.05)
     resumed_at = []
@@ -72,7 +72,7 @@ async def test_an_interrupted_load_goes_on_where_it_must(
 
 async def test_a_finished_load_run_again_sends_only_the_last_window(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is known to be there is not sent again."""
-    monkeypatch.setattr(loading, "WINDOW", 50)
+    monkeypatch.setattr(importer, "WINDOW", 50)
     imported, log = first_orders(300), MemoryLog()
     await Loader(ShopClient(log), imported, outstanding=8).load()
     before = log.submitted
@@ -84,7 +84,7 @@ async def test_a_finished_load_run_again_sends_only_the_last_window(monkeypatch:
 
 async def test_no_line_is_sent_a_window_ahead_of_an_unanswered_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """One slow order holds the load back before the next run could overlook it."""
-    monkeypatch.setattr(loading, "WINDOW", 10)
+    monkeypatch.setattr(importer, "WINDOW", 10)
     imported, log = first_orders(100), MemoryLog()
     slow = imported.order_id(imported.purchases[20])
     release = anyio.Event()
@@ -121,7 +121,7 @@ async def test_a_refused_order_is_reported_and_the_rest_goes_on() -> None:
 @pytest.mark.parametrize("window", [8, 4_096])
 async def test_a_file_that_has_grown_brings_its_new_orders(monkeypatch: pytest.MonkeyPatch, window: int) -> None:
     """Every month its last lines are new: they are placed, by customers and of goods that the shop has not had."""
-    monkeypatch.setattr("shop_sm.loading.WINDOW", window)
+    monkeypatch.setattr("shop_sm.tools.importer.WINDOW", window)
     log = MemoryLog()
     for count in (40, 100, 101, 160, 160):
         imported = first_orders(count)
@@ -144,7 +144,7 @@ async def test_what_is_refused_is_counted_by_orders_and_told_in_words() -> None:
 
 async def test_another_file_of_the_same_name_is_not_taken_for_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Last month's file was called so, too: all but its last lines would be passed over as done."""
-    monkeypatch.setattr("shop_sm.loading.WINDOW", 16)
+    monkeypatch.setattr("shop_sm.tools.importer.WINDOW", 16)
     january, log = first_orders(60), MemoryLog()
     await Loader(ShopClient(log), january, outstanding=8).load()
     february = Import(january.name, [attrs.evolve(one, day=one.day + 31) for one in january.purchases])

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shop_sm.currencies import DECIMALS
-from shop_sm.money import format_money, parse_money
+from shop_sm.model.currencies import DECIMALS
+from shop_sm.model.money import format_money, parse_money
 
 
 @given(st.integers(0, 10**15), st.sampled_from(["USD", "JPY", "XOF", "KWD", "CLF"]))

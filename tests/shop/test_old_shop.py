@@ -9,7 +9,7 @@ import msgspec
 
 from shop_sm.answers import OrderAnswer, OrdersPage
 from shop_sm.commands import CancelLines, OpenFeed, PayOrder, PlaceOrder, ShipOrder, Wanted
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.queries import StatusOrdersQuery
 from shop_sm.results import LinesCancelled
 

@@ -20,8 +20,8 @@ from shop_sm.commands import (
     Wanted,
     WithdrawProduct,
 )
-from shop_sm.life_cycle import Action, Status
 from shop_sm.limits import PAYMENTS_TRIED_MAX
+from shop_sm.order_status import Action, Status
 from shop_sm.queries import OrderQuery
 from shop_sm.results import (
     AlreadyPaid,
@@ -310,7 +310,7 @@ def test_a_batch_runs_in_order_and_each_command_stands_alone() -> None:
 
 def test_no_sum_leaves_its_range(monkeypatch: pytest.MonkeyPatch) -> None:
     """An order or a day above the bound of money is refused, before anything is taken."""
-    monkeypatch.setattr("shop_sm.ordering.DAY_MINOR_MAX", 5_000)
+    monkeypatch.setattr("shop_sm.handlers.orders.DAY_MINOR_MAX", 5_000)
     shop = stocked_shop()
     assert isinstance(shop.do(PlaceOrder("o-0", "ann", [Wanted("pot", 3)])), AmountTooLarge)
     for order in ("o-1", "o-2", "o-3"):

@@ -18,10 +18,10 @@ import trio
 from replog import LocalCluster, connect, local_cluster
 from shop_sm import ShopClient
 from shop_sm.answers import Totals
-from shop_sm.cdnow import Import, read_purchases, sample_file, totals_of
 from shop_sm.cli.audit import audit_all
 from shop_sm.commands import ShipOrder
-from shop_sm.loading import Loader
+from shop_sm.tools.cdnow import Import, read_purchases, sample_file, totals_of
+from shop_sm.tools.importer import Loader
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 

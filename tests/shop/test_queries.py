@@ -15,7 +15,7 @@ from shop_sm.answers import (
     StockAnswer,
 )
 from shop_sm.commands import AdjustStock, PayOrder, PlaceOrder, PutProduct, RegisterCustomer, Wanted, WithdrawProduct
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.queries import (
     AuditQuery,
     CustomerOrdersQuery,
@@ -141,7 +141,7 @@ def test_low_stock_leaves_out_what_is_withdrawn() -> None:
 
 def test_low_stock_looks_at_a_bounded_number_of_products(monkeypatch: pytest.MonkeyPatch) -> None:
     """A page may come back empty with a cursor; following it finds everything."""
-    monkeypatch.setattr("shop_sm.reading.SCANNED_PER_QUERY_MAX", 2)
+    monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
     shop = ShopUnderTest()
     for sku in ("a", "b", "c", "d", "e"):
         shop.do(PutProduct(sku, sku, 1, "USD"))

@@ -7,7 +7,7 @@ from collections import Counter
 
 from shop_sm.answers import decode_answer
 from shop_sm.commands import decode_command
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.results import BatchDone, Malformed, decode_result
 from shop_sm.workload import ShopWorkload
 

@@ -25,7 +25,7 @@ from replog import LocalCluster, local_cluster
 from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
 from shop_sm.commands import AdjustStock, PutProduct
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.web.patience import PatientShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes

@@ -17,7 +17,7 @@ import trio
 from replog import LocalCluster, local_cluster
 from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.web.goods import fill_shelves
 from shop_sm.web.patience import PatientShop
 

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from shop_sm.commands import CancelLines, CancelOrder, OpenFeed, PayOrder, PlaceOrder, RegisterCustomer, Wanted
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.web.app import event_lines
 from shop_sm.web.following import Feed, expire_forever
 from shop_sm.web.patience import PatientShop

@@ -784,7 +784,7 @@ async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
     town: Town, monkeypatch: pytest.MonkeyPatch, searched_s: float
 ) -> None:
     """An answer that has looked at many products and found none is not the last; a page without time says so."""
-    monkeypatch.setattr("shop_sm.reading.SCANNED_PER_QUERY_MAX", 2)
+    monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
     monkeypatch.setattr("shop_sm.web.desk.SEARCHED_S", searched_s)
     town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
     first, *others = await pages_of(await town.merchant(), "/desk", "More that runs low")

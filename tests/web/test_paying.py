@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX
-from shop_sm.rules import is_identifier
+from shop_sm.model.validation import is_identifier
 from shop_sm.web import paying
 from shop_sm.web.json_lines import append_line, open_lines
 from shop_sm.web.paying import ATTEMPT_CHARS_MAX, TestProvider, reference_of

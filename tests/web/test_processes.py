@@ -20,7 +20,7 @@ from replog.errors import Unavailable
 from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.cli.dev import RESTART_AFTER_S, _Plan, _Shop
-from shop_sm.life_cycle import Status
+from shop_sm.order_status import Status
 from shop_sm.web.goods import fill_shelves
 from shop_sm.web.patience import PatientShop
 

@@ -27,10 +27,10 @@ from pathlib import Path
 
 import attrs
 
-from .answers import OrderAnswer
-from .commands import AdjustStock, Batch, PayOrder, PlaceOrder, PutProduct, RegisterCustomer, Wanted
-from .limits import DAY_MAX
-from .results import AdjustmentDiffers
+from shop_sm.answers import OrderAnswer
+from shop_sm.commands import AdjustStock, Batch, PayOrder, PlaceOrder, PutProduct, RegisterCustomer, Wanted
+from shop_sm.limits import DAY_MAX
+from shop_sm.results import AdjustmentDiffers
 
 CURRENCY = "USD"
 EPOCH = datetime.date(1970, 1, 1)

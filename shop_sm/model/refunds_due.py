@@ -9,12 +9,13 @@ from __future__ import annotations
 import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable
 
+from shop_sm.answers import Answer, DaysPage, DayTotals, OrderAnswer, OrdersPage
+from shop_sm.limits import PAGE_MAX
+from shop_sm.order_status import Status
+from shop_sm.queries import DaysQuery, Query, StatusOrdersQuery
+
 from . import keys
-from .answers import Answer, DaysPage, DayTotals, OrderAnswer, OrdersPage
-from .life_cycle import Status
-from .limits import PAGE_MAX
 from .money import format_amount
-from .queries import DaysQuery, Query, StatusOrdersQuery
 
 MAY_OWE = (Status.REFUND_DUE, Status.PAID, Status.SHIPPED, Status.DELIVERED, Status.REFUNDED)
 """What is owed as a whole first. An order that went back may still owe a part that was cancelled before."""

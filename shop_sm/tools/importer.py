@@ -14,12 +14,12 @@ import anyio
 import attrs
 
 from replog.errors import ConfigError, OutcomeUnknown, Overloaded, SessionExpired, Unavailable
+from shop_sm.answers import OrderAnswer
+from shop_sm.client import ShopClient
+from shop_sm.commands import AdjustStock, SingleCommand
+from shop_sm.results import AdjustmentDiffers, RefundOwed, Refusal, SingleResult
 
-from .answers import OrderAnswer
 from .cdnow import Import
-from .client import ShopClient
-from .commands import AdjustStock, SingleCommand
-from .results import AdjustmentDiffers, RefundOwed, Refusal, SingleResult
 
 OUTSTANDING = 256
 WINDOW = 4_096

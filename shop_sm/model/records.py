@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from .life_cycle import Status
+from shop_sm.order_status import Status
 
 
 class Product(msgspec.Struct, array_like=True, gc=False, tag=1):

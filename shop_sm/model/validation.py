@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import re
 
+from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
+from shop_sm.results import InvalidField
+
 from .currencies import DECIMALS
-from .limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
-from .results import InvalidField
 
 IDENTIFIER = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~:@+-]*")
 IDENTIFIER_WORDS = "A-Z a-z 0-9 . _ ~ : @ + - and begin with a letter or a digit"

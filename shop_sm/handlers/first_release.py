@@ -16,9 +16,7 @@ from __future__ import annotations
 import msgspec
 
 from replog.state_machine import State
-
-from . import catalogue, keys, ordering, records
-from .commands import (
+from shop_sm.commands import (
     AdjustStock,
     Batch,
     CancelOrder,
@@ -34,9 +32,7 @@ from .commands import (
     WithdrawProduct,
     decode_command,
 )
-from .expiry import expire_orders
-from .life_cycle import Action, Status
-from .limits import (
+from shop_sm.limits import (
     ADJUSTMENT_MAX,
     BATCH_COMMANDS_MAX,
     DAY_MINOR_MAX,
@@ -46,9 +42,14 @@ from .limits import (
     RECEIVED_MAX,
     SWEEP_MAX,
 )
-from .moment import Moment, moment_of
-from .records import Adjustment, Customer, Product
-from .rules import check_name, may_be_stored
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment, moment_of
+from shop_sm.model.records import Adjustment, Customer, Product
+from shop_sm.model.validation import check_name, may_be_stored
+from shop_sm.order_status import Action, Status
+
+from . import catalogue, orders
+from .expiry import expire_orders
 
 
 def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
@@ -74,13 +75,13 @@ def _run(state: State, command: Command, moment: Moment) -> None:
         case PayOrder():
             _pay_order(state, command, moment)
         case ShipOrder():
-            ordering.advance_order(state, command.order, Action.SHIP, moment)
+            orders.advance_order(state, command.order, Action.SHIP, moment)
         case DeliverOrder():
-            ordering.advance_order(state, command.order, Action.DELIVER, moment)
+            orders.advance_order(state, command.order, Action.DELIVER, moment)
         case CancelOrder():
-            ordering.advance_order(state, command.order, Action.CANCEL, moment)
+            orders.advance_order(state, command.order, Action.CANCEL, moment)
         case RefundOrder():
-            ordering.advance_order(state, command.order, Action.REFUND, moment)
+            orders.advance_order(state, command.order, Action.REFUND, moment)
         case PutProduct():
             _put_product(state, command)
         case WithdrawProduct():
@@ -102,26 +103,26 @@ def _is_currency(text: str) -> bool:
 
 
 def _place_order(state: State, command: PlaceOrder, moment: Moment) -> None:
-    if not _is_identifier(command.order) or ordering.find_order(state, command.order) is not None:
+    if not _is_identifier(command.order) or orders.find_order(state, command.order) is not None:
         return
-    if ordering.check_order(state, command) is not None:
+    if orders.check_order(state, command) is not None:
         return
-    basket = ordering.fill_basket(state, command.lines)
-    if isinstance(basket, ordering.Basket):
-        ordering.enter_order(state, command.order, ordering.new_order(command, basket, moment), basket, moment)
+    basket = orders.fill_basket(state, command.lines)
+    if isinstance(basket, orders.Basket):
+        orders.enter_order(state, command.order, orders.new_order(command, basket, moment), basket, moment)
 
 
 def _pay_order(state: State, command: PayOrder, moment: Moment) -> None:
-    order = ordering.find_order(state, command.order)
+    order = orders.find_order(state, command.order)
     if not _is_identifier(command.reference) or order is None or order.status is not Status.PLACED:
         return
     if (command.amount_minor, command.currency) != (order.total_minor, keys.currency_of(order.position)):
         return
     if moment.now_ms >= order.placed_ms + order.pay_within_ms:
-        ordering.move(state, command.order, order, Status.EXPIRED, moment)
-    elif ordering.money_of_day(state, order) + order.total_minor <= DAY_MINOR_MAX:
+        orders.move(state, command.order, order, Status.EXPIRED, moment)
+    elif orders.money_of_day(state, order) + order.total_minor <= DAY_MINOR_MAX:
         order.payment, order.paid_ms = command.reference, moment.now_ms
-        ordering.move(state, command.order, order, Status.PAID, moment)
+        orders.move(state, command.order, order, Status.PAID, moment)
 
 
 def _put_product(state: State, command: PutProduct) -> None:

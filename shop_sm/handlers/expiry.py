@@ -8,11 +8,11 @@ While it lies in the future, which is nearly always, that is all.
 from __future__ import annotations
 
 from replog.state_machine import State
+from shop_sm.model import keys
+from shop_sm.model.context import Moment
+from shop_sm.order_status import Status
 
-from . import keys
-from .life_cycle import Status
-from .moment import Moment
-from .ordering import find_order, move
+from .orders import find_order, move
 
 
 def expire_orders(state: State, moment: Moment, orders_max: int) -> int:

@@ -12,11 +12,11 @@ from typing import Protocol
 
 import attrs
 
-from . import queries
-from .answers import AuditPage, Totals, decode_answer
-from .audit import MODULUS
-from .client import decoded
-from .client import page as page_of
+from shop_sm import queries
+from shop_sm.answers import AuditPage, Totals, decode_answer
+from shop_sm.client import decoded
+from shop_sm.client import page as page_of
+from shop_sm.handlers.invariants import MODULUS
 
 PAGE_RECORDS = 2_000
 WALKS_MAX = 5

@@ -8,15 +8,15 @@ computed from that (``pricing``), never counted beside it.
 from __future__ import annotations
 
 from replog.state_machine import State
-
-from . import keys, ordering, records
-from .commands import CancelLines, RefundLines, ReturnLines, Wanted
-from .life_cycle import HOLDING, Action, Holding, Status
-from .limits import CANCELLATIONS_MAX, LINES_MAX, QUANTITY_MAX
-from .moment import Moment
-from .pricing import cancellations_of, price_of, shipping_of_rest, units_left
-from .records import Cancellation, ChargedOrder, LargeOrder, Order
-from .results import (
+from shop_sm.commands import CancelLines, RefundLines, ReturnLines, Wanted
+from shop_sm.limits import CANCELLATIONS_MAX, LINES_MAX, QUANTITY_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.pricing import cancellations_of, price_of, shipping_of_rest, units_left
+from shop_sm.model.records import Cancellation, ChargedOrder, LargeOrder, Order
+from shop_sm.model.validation import identifier_refusal, is_identifier, short
+from shop_sm.order_status import HOLDING, Action, Holding, Status
+from shop_sm.results import (
     AmountTooLarge,
     CancellationDiffers,
     DuplicateSku,
@@ -30,7 +30,8 @@ from .results import (
     UnknownOrder,
     UnknownSku,
 )
-from .rules import identifier_refusal, is_identifier, short
+
+from . import orders
 
 AT_HOME = (Status.PLACED, Status.PAID)
 AWAY = (Status.SHIPPED, Status.DELIVERED)
@@ -41,7 +42,7 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: Momen
         return identifier_refusal("reference")
     if not 0 < len(command.lines) <= LINES_MAX:
         return InvalidField("lines", f"must be 1 to {LINES_MAX}")
-    order = ordering.find_order(state, command.order)
+    order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
     units = units_to_cancel(order, command.lines)
@@ -105,8 +106,8 @@ def take_off(
     value_minor = order.total_minor - total_minor
     is_paid = order.status is not Status.PLACED
     gone = [(line.sku, count) for line, count in zip(order.lines, units, strict=True) if count]
-    ordering.move_goods(state, gone, HOLDING[order.status], Holding.NOWHERE)
-    day = ordering.day_of(state, order)
+    orders.move_goods(state, gone, HOLDING[order.status], Holding.NOWHERE)
+    day = orders.day_of(state, order)
     if is_paid:
         day.sold_units -= sum(units)
         day.revenue_minor -= value_minor
@@ -128,14 +129,14 @@ def cancelled(command: CancelLines | ReturnLines, done: Cancellation) -> LinesCa
 
 
 def refund_lines(state: State, command: RefundLines, moment: Moment) -> SingleResult:
-    order = ordering.find_order(state, command.order)
+    order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
     done = next((one for one in cancellations_of(order) if one.reference == command.reference and one.is_owed), None)
     if done is None:
         return NothingOwed(command.order, short(command.reference))
     if not done.refunded_ms:
-        day = ordering.day_of(state, order)
+        day = orders.day_of(state, order)
         day.refund_due_minor -= done.value_minor
         state.put(keys.day_key_of(order.position), records.encode(day))
         done.refunded_ms = max(moment.now_ms, 1)

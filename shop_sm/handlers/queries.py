@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from typing import assert_never
 
 from replog.state_machine import StateView
-
-from . import keys, records
-from .answers import (
+from shop_sm.answers import (
     AdjustmentAnswer,
     AdjustmentsPage,
     Answer,
@@ -25,22 +23,14 @@ from .answers import (
     ProductsPage,
     Totals,
 )
-from .audit import audit_page
-from .commands import COMMANDS_VERSION
-from .finding import (
-    cart_answer,
-    find_customer,
-    find_login,
-    find_order,
-    find_product,
-    product_answer,
-    stock_answer,
-    terms_answer,
-)
-from .life_cycle import Status
-from .limits import EVENTS_KEPT, IDENTIFIER_CHARS_MAX, LOG_TIME_MS_MAX, PAGE_MAX, SCANNED_PER_QUERY_MAX
-from .moment import moment_of
-from .queries import (
+from shop_sm.commands import COMMANDS_VERSION
+from shop_sm.limits import EVENTS_KEPT, IDENTIFIER_CHARS_MAX, LOG_TIME_MS_MAX, PAGE_MAX, SCANNED_PER_QUERY_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import moment_of
+from shop_sm.model.records import ExplainedAdjustment, Product
+from shop_sm.model.validation import may_be_stored, short
+from shop_sm.order_status import Status
+from shop_sm.queries import (
     AdjustmentsQuery,
     AuditQuery,
     CartQuery,
@@ -60,8 +50,18 @@ from .queries import (
     TermsQuery,
     TotalsQuery,
 )
-from .records import ExplainedAdjustment, Product
-from .rules import may_be_stored, short
+
+from .invariants import audit_page
+from .lookups import (
+    cart_answer,
+    find_customer,
+    find_login,
+    find_order,
+    find_product,
+    product_answer,
+    stock_answer,
+    terms_answer,
+)
 
 
 def answer(view: StateView, query: Query) -> Answer:

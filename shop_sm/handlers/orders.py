@@ -13,11 +13,8 @@ from collections.abc import Iterable
 import msgspec
 
 from replog.state_machine import State
-
-from . import keys, records
-from .commands import PayOrder, PlaceOrder, TryPayment, Wanted
-from .life_cycle import HOLDING, TRANSITIONS, Action, Holding, Status
-from .limits import (
+from shop_sm.commands import PayOrder, PlaceOrder, TryPayment, Wanted
+from shop_sm.limits import (
     DAY_MAX,
     DAY_MINOR_MAX,
     DAY_ORDERS_MAX,
@@ -26,10 +23,13 @@ from .limits import (
     PAYMENTS_TRIED_MAX,
     QUANTITY_MAX,
 )
-from .moment import Moment
-from .pricing import lines_left, ordered_minor, paid_minor
-from .records import Day, Line, Order, Product, TriedOrder
-from .results import (
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.pricing import lines_left, ordered_minor, paid_minor
+from shop_sm.model.records import Day, Line, Order, Product, TriedOrder
+from shop_sm.model.validation import identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.order_status import HOLDING, TRANSITIONS, Action, Holding, Status
+from shop_sm.results import (
     AlreadyPaid,
     AmountTooLarge,
     DuplicateSku,
@@ -52,7 +52,6 @@ from .results import (
     UnknownSku,
     WrongAmount,
 )
-from .rules import identifier_refusal, is_identifier, may_be_stored, short
 
 DAY_MS = 86_400_000
 PLACED = Status.PLACED

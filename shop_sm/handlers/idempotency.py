@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.state_machine import State
-
-from . import keys, records
-from .commands import Once, SingleCommand
-from .limits import REPLIES_FORGOTTEN_PER_COMMAND_MAX, REPLY_KEPT_MS
-from .moment import Moment
-from .records import KeptReply
-from .results import InvalidField, KeyReused, Result, SingleResult, encode_result
-from .results import decode_result as decode
-from .rules import identifier_refusal, is_identifier
+from shop_sm.commands import Once, SingleCommand
+from shop_sm.limits import REPLIES_FORGOTTEN_PER_COMMAND_MAX, REPLY_KEPT_MS
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.records import KeptReply
+from shop_sm.model.validation import identifier_refusal, is_identifier
+from shop_sm.results import InvalidField, KeyReused, Result, SingleResult, encode_result
+from shop_sm.results import decode_result as decode
 
 REQUEST_BYTES = 16
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from replog.state_machine import State
-
-from . import keys, ordering, records
-from .catalogue import find_product
-from .commands import CheckOut, FillCart, PlaceOrder, SetCart, SetTerms, Wanted
-from .limits import DAY_MINOR_MAX, LINES_MAX, PRICE_MINOR_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
-from .moment import Moment
-from .pricing import ordered_minor, price_of, shipping_of
-from .records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
-from .results import (
+from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetCart, SetTerms, Wanted
+from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, PRICE_MINOR_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.pricing import ordered_minor, price_of, shipping_of
+from shop_sm.model.records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
+from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.results import (
     AmountTooLarge,
     CartChanged,
     CartDiffers,
@@ -25,7 +24,9 @@ from .results import (
     UnknownCustomer,
     UnknownSku,
 )
-from .rules import check_currency, identifier_refusal, is_identifier, may_be_stored, short
+
+from . import orders
+from .catalogue import find_product
 
 EMPTY_CART = records.encode(Cart(0, {}))
 NO_TERMS = records.encode(Terms())
@@ -91,15 +92,15 @@ def check_out(state: State, command: CheckOut, moment: Moment) -> SingleResult:
         return repeat_check_out(command, plain, records.decode_order(stored))
     if len(command.ship_to.encode()) > SHIP_TO_BYTES_MAX:
         return InvalidField("ship_to", f"must be at most {SHIP_TO_BYTES_MAX} bytes of UTF-8")
-    refusal = ordering.check_order(state, plain)
+    refusal = orders.check_order(state, plain)
     if refusal is not None:
         return refusal
     if command.is_whole_cart:
         revision = cart_of(state, command.customer).revision
         if revision != command.cart:
             return CartDiffers(command.customer, revision)
-    basket = ordering.fill_basket(state, command.lines)
-    if not isinstance(basket, ordering.Basket):
+    basket = orders.fill_basket(state, command.lines)
+    if not isinstance(basket, orders.Basket):
         return basket
     terms = records.decode_terms(state.get(keys.TERMS + basket.currency.encode(), NO_TERMS))
     shipping_minor = shipping_of(terms, basket.total_minor)
@@ -114,7 +115,7 @@ def check_out(state: State, command: CheckOut, moment: Moment) -> SingleResult:
     refusal = changed_product(command, basket)
     if refusal is not None:
         return refusal
-    order = ordering.new_order(plain, basket, moment)
+    order = orders.new_order(plain, basket, moment)
     is_large = command.keeps_terms and shipping_minor < terms.shipping_minor
     if terms.tax_ppm or shipping_minor or command.ship_to or is_large or command.keeps_names:
         kind = NamedOrder if command.keeps_names else LargeOrder if is_large else ChargedOrder
@@ -125,7 +126,7 @@ def check_out(state: State, command: CheckOut, moment: Moment) -> SingleResult:
             order.free_from_minor, order.full_shipping_minor = terms.free_from_minor, terms.shipping_minor
         if isinstance(order, NamedOrder):
             order.names = [product.name for product in basket.products.values()]
-    result = ordering.enter_order(state, command.order, order, basket, moment)
+    result = orders.enter_order(state, command.order, order, basket, moment)
     if command.cart:
         empty_cart(state, command)
     return result
@@ -136,10 +137,10 @@ def repeat_check_out(command: CheckOut, plain: PlaceOrder, order: Order) -> Sing
     is_same_price = command.total_minor in (-1, ordered_minor(order))
     is_same_currency = command.currency in ("", keys.currency_of(order.position))
     is_same = is_same_price and is_same_currency and command.ship_to == ship_to
-    return ordering.repeat_order(plain, order) if is_same else OrderDiffers(command.order)
+    return orders.repeat_order(plain, order) if is_same else OrderDiffers(command.order)
 
 
-def changed_product(command: CheckOut, basket: ordering.Basket) -> ProductChanged | None:
+def changed_product(command: CheckOut, basket: orders.Basket) -> ProductChanged | None:
     """The first that is not as the customer saw it."""
     for line, product, revision in zip(command.lines, basket.products.values(), command.revisions, strict=False):
         if revision != product.revision:

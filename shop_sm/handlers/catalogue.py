@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from replog.state_machine import State
-
-from . import keys, records
-from .commands import AdjustStock, ChangeProduct, PutProduct, RegisterCustomer, WithdrawProduct
-from .limits import ADJUSTMENT_MAX, PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX, REASON_BYTES_MAX, RECEIVED_MAX
-from .moment import Moment
-from .records import Adjustment, Counts, Customer, ExplainedAdjustment, Product
-from .results import (
+from shop_sm.commands import AdjustStock, ChangeProduct, PutProduct, RegisterCustomer, WithdrawProduct
+from shop_sm.limits import ADJUSTMENT_MAX, PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX, REASON_BYTES_MAX, RECEIVED_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.records import Adjustment, Counts, Customer, ExplainedAdjustment, Product
+from shop_sm.model.validation import check_currency, check_name, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.results import (
     AdjustmentDiffers,
     AmountTooLarge,
     CustomerDiffers,
@@ -23,7 +23,6 @@ from .results import (
     StockAdjusted,
     UnknownSku,
 )
-from .rules import check_currency, check_name, identifier_refusal, is_identifier, may_be_stored, short
 
 
 def put_product(state: State, command: PutProduct, moment: Moment) -> SingleResult:

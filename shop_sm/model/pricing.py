@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .limits import TAX_PPM_MAX
+from shop_sm.limits import TAX_PPM_MAX
+
 from .records import Cancellation, ChargedOrder, LargeOrder, Line, Order, Terms
 
 PPM = TAX_PPM_MAX

@@ -9,9 +9,9 @@ from __future__ import annotations
 import msgspec
 
 from replog.state_machine import State, StateView
+from shop_sm.limits import EVENTS_KEPT, LOG_TIME_MS_MAX
 
 from . import keys
-from .limits import EVENTS_KEPT, LOG_TIME_MS_MAX
 from .records import Event, encode
 
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from replog.state_machine import StateView
-
-from . import keys, records
-from .answers import (
+from shop_sm.answers import (
     CancellationAnswer,
     CartAnswer,
     CartLine,
@@ -19,12 +17,13 @@ from .answers import (
     StockAnswer,
     TermsAnswer,
 )
-from .commands import Wanted
-from .limits import LINES_MAX, QUANTITY_MAX
-from .pricing import price_of, shipping_of, units_left
-from .queries import CartQuery, CustomerQuery, LoginQuery
-from .records import Cart, ChargedOrder, Line, NamedOrder, Order, Product, Terms, TriedOrder
-from .rules import check_name, may_be_stored, short
+from shop_sm.commands import Wanted
+from shop_sm.limits import LINES_MAX, QUANTITY_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.pricing import price_of, shipping_of, units_left
+from shop_sm.model.records import Cart, ChargedOrder, Line, NamedOrder, Order, Product, Terms, TriedOrder
+from shop_sm.model.validation import check_name, may_be_stored, short
+from shop_sm.queries import CartQuery, CustomerQuery, LoginQuery
 
 
 def find_product(view: StateView, sku: str) -> Product | None:

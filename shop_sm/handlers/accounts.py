@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from replog.state_machine import State
+from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
+from shop_sm.limits import PASSWORD_HASH_BYTES_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import Moment
+from shop_sm.model.records import Login
+from shop_sm.model.validation import may_be_stored, short
+from shop_sm.results import CustomerRegistered, InvalidField, SingleResult, UnknownCustomer
 
-from . import keys, records
 from .catalogue import register_customer
-from .commands import ChangeLogin, RegisterCustomer, SignUp
-from .limits import PASSWORD_HASH_BYTES_MAX
-from .moment import Moment
-from .records import Login
-from .results import CustomerRegistered, InvalidField, SingleResult, UnknownCustomer
-from .rules import may_be_stored, short
 
 
 def sign_up(state: State, command: SignUp, moment: Moment) -> SingleResult:

@@ -19,14 +19,14 @@ from typing import Protocol
 import msgspec
 
 from replog.state_machine import StateView
+from shop_sm.answers import AuditPage
+from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import moment_of
+from shop_sm.model.pricing import lines_left, owed_for_parts, total_of, units_left
+from shop_sm.order_status import HOLDING, Holding, Status
 
-from . import keys, records
-from .answers import AuditPage
-from .life_cycle import HOLDING, Holding, Status
-from .limits import EVENTS_KEPT, QUANTITY_MAX
-from .moment import moment_of
-from .ordering import index_key
-from .pricing import lines_left, owed_for_parts, total_of, units_left
+from .orders import index_key
 
 MODULUS = 2**61 - 1
 

@@ -1,0 +1,1 @@
+"""The shop's stored records, keys, money and pricing."""

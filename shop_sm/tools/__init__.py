@@ -1,0 +1,1 @@
+"""Data import and the replica audit."""

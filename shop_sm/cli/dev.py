@@ -59,7 +59,7 @@ def dev(
     if not 1 <= replicas <= 9 or not 1 <= web <= 16:
         raise ConfigError(f"--replicas {replicas} --web {web}: choose 1 to 9 replicas and 1 to 16 web processes")
     try:
-        from shop_sm.web.serving import listening
+        from shop_sm.web.server import listening
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"{error.name} is not installed; pip install 'replog[web]' brings what the web needs"
@@ -100,8 +100,8 @@ async def _open(cluster: LocalCluster) -> None:
     from argon2 import PasswordHasher
 
     from shop_sm.commands import SignUp
-    from shop_sm.web.goods import fill_shelves
-    from shop_sm.web.patience import PatientShop
+    from shop_sm.web.services.demo_catalogue import fill_shelves
+    from shop_sm.web.services.retrying_client import PatientShop
 
     async with cluster.client(name="shop dev") as log:
         shop = PatientShop(log)

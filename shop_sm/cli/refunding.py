@@ -15,7 +15,7 @@ from shop_sm.commands import RefundLines, RefundOrder
 from shop_sm.model.money import format_amount, format_money, parse_money
 from shop_sm.model.refunds_due import CANCELLED_WHOLE, refund_command
 from shop_sm.results import LinesRefunded, NothingOwed, OrderAdvanced, Refusal, SingleResult
-from shop_sm.web.paying import is_of_provider
+from shop_sm.web.services.payments import is_of_provider
 
 from .presenting import time_text
 

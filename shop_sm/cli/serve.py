@@ -45,8 +45,8 @@ def serve(
     """
     try:
         from shop_sm.web.app import WebOptions
-        from shop_sm.web.paying import TestProvider
-        from shop_sm.web.serving import listening, serve_forever
+        from shop_sm.web.server import listening, serve_forever
+        from shop_sm.web.services.payments import TestProvider
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"{error.name} is not installed; pip install 'replog[web]' brings what the web needs"

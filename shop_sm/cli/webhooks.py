@@ -38,8 +38,8 @@ def webhooks(
         How often an event is sent before it is left behind.
     """
     from shop_sm.replicas import wait_for_replicas
-    from shop_sm.web.patience import PatientShop
-    from shop_sm.web.webhooks import Courier, signing_key
+    from shop_sm.web.services.retrying_client import PatientShop
+    from shop_sm.web.services.webhooks import Courier, signing_key
 
     if not re.match("https?://[^/]", url):
         raise ConfigError(f"{url!r} is no URL to send to; write it like https://example.com/events")

@@ -24,45 +24,45 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from replog import Client, __version__, connect
 from shop_sm.replicas import wait_for_replicas
 
-from . import desk, pages
-from .api import OPERATIONS
-from .following import Feed, expire_forever
-from .openapi import describe
-from .operations import PROBLEM_JSON, Endpoint, Service, Who, encode
-from .patience import PatientShop
-from .paying import PaymentProvider
-from .pictures import picture
+from .api.dispatch import PROBLEM_JSON, Endpoint, Service, Who, encode
+from .api.endpoints import OPERATIONS
+from .api.openapi import describe
+from .pages import back_office, storefront
+from .pages.images import picture
+from .pages.rendering import error_page, page_endpoint
 from .problems import RETRY_AFTER_S, Problem
-from .rendering import error_page, page_endpoint
-from .visitors import Visitors
+from .services.authentication import Visitors
+from .services.event_feed import Feed, expire_forever
+from .services.payments import PaymentProvider
+from .services.retrying_client import PatientShop
 
 Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
 FILES = {"/static/shop.css": "shop.css", "/static/shop.js": "shop.js", "/static/leaf.svg": "leaf.svg"}
 PAGES = (
-    ("GET", "/", pages.catalogue, Who.ANYBODY),
-    ("GET", "/products/{sku}", pages.product, Who.ANYBODY),
-    ("GET", "/cart", pages.show_cart, Who.ANYBODY),
-    ("POST", "/cart", pages.change_cart, Who.ANYBODY),
-    ("GET", "/sign-in", pages.sign_in, Who.ANYBODY),
-    ("POST", "/sign-in", pages.do_sign_in, Who.ANYBODY),
-    ("POST", "/sign-out", pages.sign_out, Who.ANYBODY),
-    ("GET", "/checkout", pages.check_out, Who.CUSTOMER),
-    ("POST", "/checkout", pages.place_order, Who.CUSTOMER),
-    ("GET", "/orders", pages.list_orders, Who.CUSTOMER),
-    ("GET", "/orders/{order}", pages.show_order, Who.CUSTOMER),
-    ("POST", "/orders/{order}/pay", pages.pay_order, Who.CUSTOMER),
-    ("POST", "/orders/{order}/cancel", pages.cancel_order, Who.CUSTOMER),
-    ("GET", "/desk", desk.desk, Who.MERCHANT),
-    ("POST", "/desk/orders/{order}", desk.advance, Who.MERCHANT),
-    ("POST", "/desk/orders/{order}/return", desk.take_back, Who.MERCHANT),
-    ("POST", "/desk/terms", desk.set_terms, Who.MERCHANT),
-    ("GET", "/desk/products", desk.list_products, Who.MERCHANT),
-    ("POST", "/desk/products", desk.put_product, Who.MERCHANT),
-    ("GET", "/desk/products/{sku}", desk.show_product, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}", desk.put_product, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}/stock", desk.adjust_stock, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}/withdraw", desk.withdraw_product, Who.MERCHANT),
+    ("GET", "/", storefront.catalogue, Who.ANYBODY),
+    ("GET", "/products/{sku}", storefront.product, Who.ANYBODY),
+    ("GET", "/cart", storefront.show_cart, Who.ANYBODY),
+    ("POST", "/cart", storefront.change_cart, Who.ANYBODY),
+    ("GET", "/sign-in", storefront.sign_in, Who.ANYBODY),
+    ("POST", "/sign-in", storefront.do_sign_in, Who.ANYBODY),
+    ("POST", "/sign-out", storefront.sign_out, Who.ANYBODY),
+    ("GET", "/checkout", storefront.check_out, Who.CUSTOMER),
+    ("POST", "/checkout", storefront.place_order, Who.CUSTOMER),
+    ("GET", "/orders", storefront.list_orders, Who.CUSTOMER),
+    ("GET", "/orders/{order}", storefront.show_order, Who.CUSTOMER),
+    ("POST", "/orders/{order}/pay", storefront.pay_order, Who.CUSTOMER),
+    ("POST", "/orders/{order}/cancel", storefront.cancel_order, Who.CUSTOMER),
+    ("GET", "/desk", back_office.desk, Who.MERCHANT),
+    ("POST", "/desk/orders/{order}", back_office.advance, Who.MERCHANT),
+    ("POST", "/desk/orders/{order}/return", back_office.take_back, Who.MERCHANT),
+    ("POST", "/desk/terms", back_office.set_terms, Who.MERCHANT),
+    ("GET", "/desk/products", back_office.list_products, Who.MERCHANT),
+    ("POST", "/desk/products", back_office.put_product, Who.MERCHANT),
+    ("GET", "/desk/products/{sku}", back_office.show_product, Who.MERCHANT),
+    ("POST", "/desk/products/{sku}", back_office.put_product, Who.MERCHANT),
+    ("POST", "/desk/products/{sku}/stock", back_office.adjust_stock, Who.MERCHANT),
+    ("POST", "/desk/products/{sku}/withdraw", back_office.withdraw_product, Who.MERCHANT),
 )
 """Method, path, what answers, and who may ask."""
 

@@ -26,7 +26,7 @@ from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
 from shop_sm.commands import AdjustStock, PutProduct
 from shop_sm.order_status import Status
-from shop_sm.web.patience import PatientShop
+from shop_sm.web.services.retrying_client import PatientShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
 

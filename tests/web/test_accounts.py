@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from shop_sm.commands import SignUp
 from shop_sm.model.spelling import one_name
-from shop_sm.web.visitors import ATTEMPTS_MAX
+from shop_sm.web.services.authentication import ATTEMPTS_MAX
 from tests.shop.shop_under_test import ShopUnderTest
 
 from .visiting import PASSWORD, QUICK, Town, open_town
@@ -57,7 +57,7 @@ async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str
 
 async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each has tries of its own, and all together have not many more."""
-    monkeypatch.setattr("shop_sm.web.visitors.ATTEMPTS_FROM_ANYWHERE_MAX", 20)
+    monkeypatch.setattr("shop_sm.web.services.authentication.ATTEMPTS_FROM_ANYWHERE_MAX", 20)
     town = await open_town(tmp_path)
     statuses = []
     for number in range(30):
@@ -155,7 +155,7 @@ async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
         return text
 
     for function in ("one_name", "one_spelling"):
-        monkeypatch.setattr(f"shop_sm.web.visitors.{function}", watched)
+        monkeypatch.setattr(f"shop_sm.web.services.authentication.{function}", watched)
     form = {"name": "Ann", "password": PASSWORD} | {field: "a" + "\u0300\u0316" * 4_000} | button
     answer = await town.visit().post("/sign-in", **form)
     assert (answer.status, f"A {field} has at most 200 characters" in answer.words) == (422, True)

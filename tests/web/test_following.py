@@ -13,9 +13,9 @@ import trio.testing
 from shop_sm.commands import CancelLines, CancelOrder, OpenFeed, PayOrder, PlaceOrder, RegisterCustomer, Wanted
 from shop_sm.order_status import Status
 from shop_sm.web.app import event_lines
-from shop_sm.web.following import Feed, expire_forever
-from shop_sm.web.patience import PatientShop
-from shop_sm.web.paying import TestProvider
+from shop_sm.web.services.event_feed import Feed, expire_forever
+from shop_sm.web.services.payments import TestProvider
+from shop_sm.web.services.retrying_client import PatientShop
 
 from .test_pages import buy, order_of
 from .visiting import Answer, Town
@@ -240,7 +240,7 @@ async def test_a_log_out_everywhere_ends_an_open_stream(
     town: Town, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Whoever listens with a stolen token hears of no event after it, and the request ends."""
-    monkeypatch.setattr("shop_sm.web.visitors.EPOCH_KNOWN_S", 0.0)
+    monkeypatch.setattr("shop_sm.web.services.authentication.EPOCH_KNOWN_S", 0.0)
     shop = town.log.shop
     shop.do(OpenFeed())
     merchant = await town.merchant()

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from shop_sm.web.api import OPERATIONS
-from shop_sm.web.openapi import describe
-from shop_sm.web.operations import BODY_BYTES_MAX, Operation
+from shop_sm.web.api.dispatch import BODY_BYTES_MAX, Operation
+from shop_sm.web.api.endpoints import OPERATIONS
+from shop_sm.web.api.openapi import describe
 
 from .visiting import Answer, Town, Visit
 

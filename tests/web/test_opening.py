@@ -11,7 +11,7 @@ import trio
 from shop_sm import Shop, replicas
 from shop_sm.web import app
 from shop_sm.web.app import Shopfront, WebOptions
-from shop_sm.web.paying import TestProvider
+from shop_sm.web.services.payments import TestProvider
 from tests.node.stage import stage
 from tests.shop.test_replicas import OlderShop
 

@@ -23,10 +23,10 @@ from shop_sm.commands import (
 )
 from shop_sm.limits import LINES_MAX, PAYMENTS_TRIED_MAX
 from shop_sm.queries import OrderQuery
-from shop_sm.web.goods import fill_shelves
-from shop_sm.web.pages import PRODUCTS_A_PAGE
-from shop_sm.web.patience import PatientShop
-from shop_sm.web.paying import FIRST_ATTEMPT, TestProvider, reference_of
+from shop_sm.web.pages.storefront import PRODUCTS_A_PAGE
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference_of
+from shop_sm.web.services.retrying_client import PatientShop
 from tests.shop.memory_log import Receipt
 
 from .visiting import PASSWORD, Answer, Town, Visit, open_town
@@ -386,7 +386,7 @@ async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
     visit = town.visit()
     page = await buy(visit)
     where = f"/orders/{order_of(town, page).order}"
-    monkeypatch.setattr("shop_sm.web.pages.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.storefront.WITHIN_S", 0.01)
     for error, status in ((Unavailable, 503), (OutcomeUnknown, 504)):
 
         async def failing(payload: bytes, *, timeout: float, error: type[Exception] = error) -> Receipt:  # noqa: ASYNC109
@@ -474,7 +474,7 @@ async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monk
         await submit(payload, timeout=timeout)
         raise OutcomeUnknown("no answer in time")
 
-    monkeypatch.setattr("shop_sm.web.rendering.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
         patched.setattr(town.log, "submit", losing)
         answer = await merchant.post(f"{where}/stock", **page | {"delta": "10", "reason": 'a "gift"'})
@@ -492,7 +492,7 @@ async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pyt
     async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
         raise Unavailable("no leader")
 
-    monkeypatch.setattr("shop_sm.web.visitors.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.services.authentication.WITHIN_S", 0.01)
     monkeypatch.setattr(town.log, "submit", without_leader)
     answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes")
     assert answer.status == 503
@@ -514,7 +514,7 @@ async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyP
             raise Unavailable("no leader")
         return await submit(payload, timeout=timeout)
 
-    monkeypatch.setattr("shop_sm.web.rendering.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
         patched.setattr(town.log, "submit", without_leader)
         answer = await ann.post("/cart", **form)
@@ -785,7 +785,7 @@ async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
 ) -> None:
     """An answer that has looked at many products and found none is not the last; a page without time says so."""
     monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
-    monkeypatch.setattr("shop_sm.web.desk.SEARCHED_S", searched_s)
+    monkeypatch.setattr("shop_sm.web.pages.back_office.SEARCHED_S", searched_s)
     town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
     first, *others = await pages_of(await town.merchant(), "/desk", "More that runs low")
     assert ("The last one" in first) == (searched_s > 0) == (not others)

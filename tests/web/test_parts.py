@@ -26,7 +26,7 @@ from shop_sm.commands import (
     Wanted,
 )
 from shop_sm.queries import CustomerQuery
-from shop_sm.web.paying import FIRST_ATTEMPT, reference_of
+from shop_sm.web.services.payments import FIRST_ATTEMPT, reference_of
 from tests.shop.memory_log import Receipt
 
 from .visiting import Town, Visit, open_town
@@ -437,7 +437,7 @@ async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The bank let the first one lapse, and says so in words of its own: later ones are taken all the same."""
-    monkeypatch.setattr("shop_sm.web.following.PAGE", 2)
+    monkeypatch.setattr("shop_sm.web.services.event_feed.PAGE", 2)
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     shop = town.log.shop
@@ -505,7 +505,7 @@ async def test_what_is_set_aside_for_an_order_is_its_price_once(
     async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
         raise Unavailable("no leader")
 
-    monkeypatch.setattr("shop_sm.web.pages.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.storefront.WITHIN_S", 0.01)
     for _ in range(3):
         form = (await ann.get(page)).fields(f"{page}/pay")
         with monkeypatch.context() as patched:

@@ -11,9 +11,9 @@ import pytest
 
 from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX
 from shop_sm.model.validation import is_identifier
-from shop_sm.web import paying
-from shop_sm.web.json_lines import append_line, open_lines
-from shop_sm.web.paying import ATTEMPT_CHARS_MAX, TestProvider, reference_of
+from shop_sm.web.services import payments
+from shop_sm.web.services.json_lines import append_line, open_lines
+from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, TestProvider, reference_of
 
 CARD = "4242 4242 4242 4242"
 
@@ -46,7 +46,7 @@ async def test_a_ledger_that_somebody_holds_stops_its_payments_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A backup by ``flock``, or a web process that was stopped: to a customer the bank does not answer."""
-    monkeypatch.setattr(paying, "LEDGER_WITHIN_S", 0.1)
+    monkeypatch.setattr(payments, "LEDGER_WITHIN_S", 0.1)
     ledger = tmp_path / "ledger"
     provider = TestProvider(ledger)
     with anyio.fail_after(5):

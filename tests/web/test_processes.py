@@ -21,8 +21,8 @@ from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.cli.dev import RESTART_AFTER_S, _Plan, _Shop
 from shop_sm.order_status import Status
-from shop_sm.web.goods import fill_shelves
-from shop_sm.web.patience import PatientShop
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.retrying_client import PatientShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
 

@@ -12,8 +12,8 @@ import trio
 
 from replog import local_cluster
 from shop_sm import ShopClient
-from shop_sm.web.goods import fill_shelves
-from shop_sm.web.patience import PatientShop
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.retrying_client import PatientShop
 
 from .processes import Shopper, web_processes
 

@@ -10,7 +10,7 @@ import uvicorn
 from starlette.types import Receive, Scope, Send
 from uvicorn.server import ServerState
 
-from shop_sm.web.serving import LimitedProtocol, listening
+from shop_sm.web.server import LimitedProtocol, listening
 
 HALVES = [
     (b"", b""),
@@ -38,7 +38,7 @@ def test_who_sends_no_whole_request_keeps_no_connection(
     monkeypatch: pytest.MonkeyPatch, sent: bytes, told: bytes
 ) -> None:
     """Nothing, half a head, half a body: each ends; one that is whole is answered, however long that takes."""
-    monkeypatch.setattr("shop_sm.web.serving.REQUEST_WITHIN_S", 0.05)
+    monkeypatch.setattr("shop_sm.web.server.REQUEST_WITHIN_S", 0.05)
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", timeout_keep_alive=0, log_level="critical")
 
     async def visit() -> bytes:
@@ -103,7 +103,7 @@ def test_no_answer_waits_for_its_second_half() -> None:
 
 def test_who_never_reads_its_answer_keeps_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     """More than the kernel holds for it: the rest would wait in this process for ever."""
-    monkeypatch.setattr("shop_sm.web.serving.KEEP_ALIVE_S", 0.05)
+    monkeypatch.setattr("shop_sm.web.server.KEEP_ALIVE_S", 0.05)
 
     async def large_app(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"50000000")]})

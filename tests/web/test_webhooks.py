@@ -16,10 +16,10 @@ import trio.testing
 
 from replog.errors import ConfigError
 from shop_sm.commands import AdjustStock, OpenFeed
-from shop_sm.web.patience import PatientShop
-from shop_sm.web.paying import TestProvider
-from shop_sm.web.serving import listening
-from shop_sm.web.webhooks import Courier, post, signing_key
+from shop_sm.web.server import listening
+from shop_sm.web.services.payments import TestProvider
+from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.webhooks import Courier, post, signing_key
 
 from .visiting import Town
 

@@ -19,13 +19,13 @@ from argon2 import PasswordHasher
 from starlette.types import ASGIApp
 
 from shop_sm.commands import SignUp, encode_command
+from shop_sm.web.api.dispatch import Service
 from shop_sm.web.app import web_app
-from shop_sm.web.following import Feed
-from shop_sm.web.goods import fill_shelves
-from shop_sm.web.operations import Service
-from shop_sm.web.patience import PatientShop
-from shop_sm.web.paying import PaymentProvider, TestProvider
-from shop_sm.web.visitors import Visitors
+from shop_sm.web.services.authentication import Visitors
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.event_feed import Feed
+from shop_sm.web.services.payments import PaymentProvider, TestProvider
+from shop_sm.web.services.retrying_client import PatientShop
 from tests.shop.memory_log import MemoryLog
 
 QUICK = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)

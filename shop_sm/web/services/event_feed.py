@@ -22,8 +22,8 @@ from shop_sm.order_status import Status
 from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
 from shop_sm.results import OrdersExpired
 
-from .patience import WITHIN_S, PatientShop
-from .paying import PaymentProvider, is_of_provider, unused_references
+from .payments import PaymentProvider, is_of_provider, unused_references
+from .retrying_client import WITHIN_S, PatientShop
 
 LOGGER = logging.getLogger(__name__)
 FEED_INTERVAL_S = 0.25

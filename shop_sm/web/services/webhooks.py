@@ -30,7 +30,7 @@ from shop_sm.commands import OpenFeed
 from shop_sm.queries import EventsQuery
 
 from .json_lines import append_line, open_lines
-from .patience import WITHIN_S, PatientShop
+from .retrying_client import WITHIN_S, PatientShop
 
 TIMEOUT_S = 10.0
 LETTERS_MAX = 100

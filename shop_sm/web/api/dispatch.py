@@ -18,11 +18,10 @@ from starlette.types import Receive, Scope, Send
 from replog.errors import OutcomeUnknown, ReplogError
 from shop_sm.commands import Once, SingleCommand
 from shop_sm.results import Refusal, SingleResult
-
-from .patience import WITHIN_S, PatientShop
-from .paying import PaymentProvider
-from .problems import Problem, failed, refused
-from .visitors import Visitor, Visitors
+from shop_sm.web.problems import Problem, failed, refused
+from shop_sm.web.services.authentication import Visitor, Visitors
+from shop_sm.web.services.payments import PaymentProvider
+from shop_sm.web.services.retrying_client import WITHIN_S, PatientShop
 
 BODY_BYTES_MAX = 64 * 1024
 WITHIN_S_MAX = 60.0

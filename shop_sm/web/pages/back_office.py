@@ -28,8 +28,7 @@ from shop_sm.model.currencies import DECIMALS
 from shop_sm.model.refunds_due import find_debts
 from shop_sm.order_status import Status
 from shop_sm.results import InvalidField, Refusal, TermsDiffer, TransitionRefused
-
-from .forms import (
+from shop_sm.web.forms import (
     parse_hidden,
     parse_percent,
     parse_pieces,
@@ -38,12 +37,13 @@ from .forms import (
     parse_quantity,
     parse_seen,
 )
-from .pages import show_order
-from .patience import WITHIN_S
-from .plots import bars
-from .problems import Problem, refused
+from shop_sm.web.problems import Problem, refused
+from shop_sm.web.services.order_transitions import refusal_of
+from shop_sm.web.services.retrying_client import WITHIN_S
+
+from .charts import bars
 from .rendering import View
-from .steps import refusal_of
+from .storefront import show_order
 
 LOW = 5
 SHOWN = 50

@@ -25,9 +25,9 @@ from shop_sm.limits import NAME_BYTES_MAX
 from shop_sm.model.spelling import one_name, one_spelling
 from shop_sm.queries import LoginQuery
 from shop_sm.results import NameTaken, Refusal
+from shop_sm.web.problems import Problem, refused
 
-from .patience import WITHIN_S, PatientShop
-from .problems import Problem, refused
+from .retrying_client import WITHIN_S, PatientShop
 
 SESSION_S = 30 * 86_400
 RENEW_AFTER_S = 86_400

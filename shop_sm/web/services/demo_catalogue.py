@@ -6,7 +6,7 @@ from shop_sm.answers import NotFound, Totals
 from shop_sm.commands import AdjustStock, PutProduct, SetTerms
 from shop_sm.queries import ProductQuery, TotalsQuery
 
-from .patience import PatientShop
+from .retrying_client import PatientShop
 
 SOLD_IN = "EUR"
 GOODS = (

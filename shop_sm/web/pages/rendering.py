@@ -31,13 +31,12 @@ from shop_sm.model.spelling import one_name
 from shop_sm.model.validation import is_identifier, short
 from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, UnknownSku
-
-from .operations import TOLD, Service, Who, parse_fields, problem_of, read_body
-from .patience import WITHIN_S
-from .paying import is_of_provider
-from .problems import Problem, failed, refused
-from .views import STATUS_NAMES
-from .visitors import Token, Visitor
+from shop_sm.web.api.dispatch import TOLD, Service, Who, parse_fields, problem_of, read_body
+from shop_sm.web.api.schemas import STATUS_NAMES
+from shop_sm.web.problems import Problem, failed, refused
+from shop_sm.web.services.authentication import Token, Visitor
+from shop_sm.web.services.payments import is_of_provider
+from shop_sm.web.services.retrying_client import WITHIN_S
 
 SESSION = "session"
 GUEST_CART = "cart"
@@ -88,7 +87,7 @@ def called(product: answers.ProductAnswer) -> str:
 
 def _environment() -> jinja2.Environment:
     found = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(Path(__file__).parent / "templates"),
+        loader=jinja2.FileSystemLoader(Path(__file__).parents[1] / "templates"),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,

@@ -7,7 +7,9 @@ from pathlib import Path
 from string import Template
 
 PICTURE_NAME = re.compile(r"([a-z]+)-([0-9a-f]{6})\.svg")
-DRAWINGS = {path.stem: Template(path.read_text("utf-8")) for path in (Path(__file__).parent / "drawings").glob("*.svg")}
+DRAWINGS = {
+    path.stem: Template(path.read_text("utf-8")) for path in (Path(__file__).parents[1] / "drawings").glob("*.svg")
+}
 
 
 def picture(name: str) -> str | None:

@@ -8,8 +8,9 @@ from typing import Any
 
 import msgspec
 
-from .operations import Operation, Who
-from .problems import ProblemDocument
+from shop_sm.web.problems import ProblemDocument
+
+from .dispatch import Operation, Who
 
 REFERENCE = "#/components/schemas/{name}"
 PARAMETER = re.compile(r"\{(\w+)\}")

@@ -26,14 +26,14 @@ from shop_sm.commands import (
 )
 from shop_sm.order_status import Status
 from shop_sm.results import LinesCancelled, OrderPlaced, ProductChanged, RefundOwed, Refusal, StockAdjusted
+from shop_sm.web.forms import parse_product_name
+from shop_sm.web.problems import Problem, refused
+from shop_sm.web.services.authentication import network_of
+from shop_sm.web.services.order_transitions import Step, refusal_of
+from shop_sm.web.services.payments import pay
 
-from . import views
-from .forms import parse_product_name
-from .operations import Call, Operation, Reply, Who
-from .paying import pay
-from .problems import Problem, refused
-from .steps import Step, refusal_of
-from .visitors import network_of
+from . import schemas
+from .dispatch import Call, Operation, Reply, Who
 
 Kind = TypeVar("Kind")
 LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
@@ -60,32 +60,32 @@ async def ask(call: Call, query: queries.Query, kind: type[Kind]) -> Kind:
 # --- accounts ---
 
 
-async def sign_up(call: Call, login: views.Login) -> Reply:
+async def sign_up(call: Call, login: schemas.Login) -> Reply:
     """Make an account, and log in."""
     visitor = await call.service.visitors.sign_up(login.name, login.password, network_of(call.client))
-    return Reply(views.Session(visitor.customer, call.service.visitors.token_for(visitor)))
+    return Reply(schemas.Session(visitor.customer, call.service.visitors.token_for(visitor)))
 
 
-async def log_in(call: Call, login: views.Login) -> Reply:
+async def log_in(call: Call, login: schemas.Login) -> Reply:
     """Get a token for name and password."""
     visitor = await call.service.visitors.log_in(login.name, login.password, network_of(call.client))
-    return Reply(views.Session(visitor.customer, call.service.visitors.token_for(visitor)))
+    return Reply(schemas.Session(visitor.customer, call.service.visitors.token_for(visitor)))
 
 
 async def log_out(call: Call) -> Reply:
     """End all sessions of the account; every process knows within five seconds."""
     assert call.visitor is not None
     await call.service.visitors.end_sessions(call.visitor)
-    return Reply(views.Done())
+    return Reply(schemas.Done())
 
 
 # --- catalogue ---
 
 
-async def list_products(call: Call, asked: views.ProductsAsked) -> Reply:
+async def list_products(call: Call, asked: schemas.ProductsAsked) -> Reply:
     """List products in order of sku."""
     page = await ask(call, queries.ProductsQuery(asked.prefix, asked.after, asked.limit), answers.ProductsPage)
-    return Reply(views.Products([views.product_view(one) for one in page.products], page.next_after))
+    return Reply(schemas.Products([schemas.product_view(one) for one in page.products], page.next_after))
 
 
 async def show_product(call: Call, *, is_asked: bool = True) -> Reply:
@@ -94,14 +94,14 @@ async def show_product(call: Call, *, is_asked: bool = True) -> Reply:
     tag = etag_of(product)
     known = {one.strip().removeprefix(b"W/") for one in call.headers.get(b"if-none-match", b"").split(b",")}
     is_known = is_asked and (tag in known or b"*" in known)
-    return Reply(views.product_view(product), ((b"etag", tag),), status=304 if is_known else 200)
+    return Reply(schemas.product_view(product), ((b"etag", tag),), status=304 if is_known else 200)
 
 
 def etag_of(product: answers.ProductAnswer) -> bytes:
     return f'"{product.revision}.{product.on_hand}"'.encode()
 
 
-async def put_product(call: Call, new: views.NewProduct) -> Reply:
+async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
     """Add or change a product, and sell it; with If-Match only as it was seen, with If-None-Match: * only a new one."""
     sku = call.parameters["sku"]
     put = PutProduct(sku, parse_product_name(new.name), new.price_minor, new.currency, new.picture_url)
@@ -139,24 +139,26 @@ async def withdraw_product(call: Call) -> Reply:
     sku = call.parameters["sku"]
     seen = await seen_revision(call, sku)
     await call.run(WithdrawProduct(sku, -1 if seen is None else seen), f"/api/products/{sku}")
-    return Reply(views.Done())
+    return Reply(schemas.Done())
 
 
-async def adjust_stock(call: Call, new: views.NewAdjustment) -> Reply:
+async def adjust_stock(call: Call, new: schemas.NewAdjustment) -> Reply:
     """Book goods received or lost, once under the reference."""
     sku = call.parameters["sku"]
     command = AdjustStock(sku, new.delta, new.reference, new.reason)
     result = await call.run(command, f"/api/products/{sku}/adjustments")
     assert isinstance(result, StockAdjusted), result
-    return Reply(views.Stock(result.sku, result.on_hand))
+    return Reply(schemas.Stock(result.sku, result.on_hand))
 
 
-async def list_adjustments(call: Call, asked: views.AdjustmentsAsked) -> Reply:
+async def list_adjustments(call: Call, asked: schemas.AdjustmentsAsked) -> Reply:
     """A product's stock ledger, in order of the references."""
     query = queries.AdjustmentsQuery(call.parameters["sku"], asked.after, asked.limit)
     page = await ask(call, query, answers.AdjustmentsPage)
-    found = [views.Adjustment(one.reference, one.delta, one.on_hand, one.reason, one.at_ms) for one in page.adjustments]
-    return Reply(views.Adjustments(found, page.next_after))
+    found = [
+        schemas.Adjustment(one.reference, one.delta, one.on_hand, one.reason, one.at_ms) for one in page.adjustments
+    ]
+    return Reply(schemas.Adjustments(found, page.next_after))
 
 
 # --- cart and orders ---
@@ -164,16 +166,16 @@ async def list_adjustments(call: Call, asked: views.AdjustmentsAsked) -> Reply:
 
 async def show_cart(call: Call) -> Reply:
     """Show the customer's cart and what it would cost."""
-    return Reply(views.cart_view(await ask(call, queries.CartQuery(call.customer), answers.CartAnswer)))
+    return Reply(schemas.cart_view(await ask(call, queries.CartQuery(call.customer), answers.CartAnswer)))
 
 
-async def set_cart(call: Call, new: views.NewQuantity) -> Reply:
+async def set_cart(call: Call, new: schemas.NewQuantity) -> Reply:
     """Say how many of a product lie in the cart; 0 takes it out."""
     await call.run(SetCart(call.customer, call.parameters["sku"], new.quantity), "/api/cart")
     return await show_cart(call)
 
 
-async def place_order(call: Call, new: views.NewOrder) -> Reply:
+async def place_order(call: Call, new: schemas.NewOrder) -> Reply:
     """Place an order; its goods are reserved until it is due."""
     drawn = call.service.visitors.mark(f"key {call.customer} {call.key}") if call.key else secrets.token_bytes(10)
     order = order_id(drawn)
@@ -192,7 +194,7 @@ async def place_order(call: Call, new: views.NewOrder) -> Reply:
     )
     placed = await call.run(command, where)
     assert isinstance(placed, OrderPlaced), placed
-    view = views.PlacedOrder(
+    view = schemas.PlacedOrder(
         placed.order, placed.total_minor, placed.currency, placed.units, placed.placed_ms, placed.due_ms
     )
     return Reply(view, ((b"location", f"/api/orders/{placed.order}".encode()),))
@@ -205,7 +207,7 @@ def order_id(drawn: bytes) -> str:
     return f"{time.strftime('%y%m%d', time.gmtime())}-{letters}"
 
 
-async def list_orders(call: Call, asked: views.OrdersAsked) -> Reply:
+async def list_orders(call: Call, asked: schemas.OrdersAsked) -> Reply:
     """List the customer's orders, newest first; a merchant's with a status: all at it, oldest first."""
     cursor = bytes.fromhex(asked.cursor)
     query: queries.Query = queries.CustomerOrdersQuery(call.customer, cursor, asked.limit)
@@ -214,7 +216,7 @@ async def list_orders(call: Call, asked: views.OrdersAsked) -> Reply:
             raise Problem(403, "MerchantsOnly", "Only a merchant may list orders by status.")
         query = queries.StatusOrdersQuery(Status[asked.status.upper()], cursor, asked.limit)
     page = await ask(call, query, answers.OrdersPage)
-    return Reply(views.Orders([views.order_view(one) for one in page.orders], page.next_cursor.hex()))
+    return Reply(schemas.Orders([schemas.order_view(one) for one in page.orders], page.next_cursor.hex()))
 
 
 async def own_order(call: Call) -> answers.OrderAnswer:
@@ -228,15 +230,15 @@ async def own_order(call: Call) -> answers.OrderAnswer:
 
 async def show_order(call: Call) -> Reply:
     """Show an order, and so what became of it."""
-    return Reply(views.order_view(await own_order(call)))
+    return Reply(schemas.order_view(await own_order(call)))
 
 
 async def standing(call: Call) -> Reply:
     order = await own_order(call)
-    return Reply(views.Standing(order.order, views.STATUS_NAMES[order.status], order.total_minor))
+    return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], order.total_minor))
 
 
-async def pay_order(call: Call, new: views.NewPayment) -> Reply:
+async def pay_order(call: Call, new: schemas.NewPayment) -> Reply:
     """Pay an order with a card; the same attempt again pays nothing more."""
     order = await own_order(call)
     where = f"/api/orders/{order.order}"
@@ -252,7 +254,7 @@ async def pay_order(call: Call, new: views.NewPayment) -> Reply:
     return await standing(call)
 
 
-async def cancel_order(call: Call, new: views.NewCancellation) -> Reply:
+async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
     """Cancel an order, or a part of it; what was paid goes back."""
     order = await own_order(call)
     if new.lines is None or new.reference is None:
@@ -262,7 +264,7 @@ async def cancel_order(call: Call, new: views.NewCancellation) -> Reply:
         CancelLines(order.order, new.reference, lines, tells_kinds=True), f"/api/orders/{order.order}"
     )
     assert isinstance(result, LinesCancelled), result
-    return Reply(views.Standing(order.order, views.STATUS_NAMES[order.status], result.total_minor))
+    return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], result.total_minor))
 
 
 async def take(call: Call, step: Step) -> Reply:
@@ -273,7 +275,7 @@ async def take(call: Call, step: Step) -> Reply:
     return await standing(call)
 
 
-async def ship_order(call: Call, parcel: views.Parcel) -> Reply:
+async def ship_order(call: Call, parcel: schemas.Parcel) -> Reply:
     """Record that a paid order has left the house."""
     return await take(call, ShipOrder(call.parameters["order"], -1 if parcel.units is None else parcel.units))
 
@@ -283,7 +285,7 @@ async def deliver_order(call: Call) -> Reply:
     return await take(call, DeliverOrder(call.parameters["order"]))
 
 
-async def take_back(call: Call, new: views.NewReturn) -> Reply:
+async def take_back(call: Call, new: schemas.NewReturn) -> Reply:
     """Take back goods that had left the house; their price goes back."""
     order = await own_order(call)
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
@@ -291,54 +293,54 @@ async def take_back(call: Call, new: views.NewReturn) -> Reply:
     command = ReturnLines(order.order, new.reference, lines, tells_kinds=True, units=units)
     result = await call.run(command, f"/api/orders/{order.order}")
     assert isinstance(result, LinesCancelled), result
-    return Reply(views.Standing(order.order, views.STATUS_NAMES[order.status], result.total_minor))
+    return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], result.total_minor))
 
 
-async def list_days(call: Call, asked: views.OrdersAsked) -> Reply:
+async def list_days(call: Call, asked: schemas.OrdersAsked) -> Reply:
     """Totals by day and currency, oldest first."""
     page = await ask(call, queries.DaysQuery(bytes.fromhex(asked.cursor), asked.limit), answers.DaysPage)
-    return Reply(views.Days([views.day_view(one) for one in page.days], page.next_cursor.hex()))
+    return Reply(schemas.Days([schemas.day_view(one) for one in page.days], page.next_cursor.hex()))
 
 
-async def list_events(call: Call, asked: views.EventsAsked) -> Reply:
+async def list_events(call: Call, asked: schemas.EventsAsked) -> Reply:
     """What has happened behind an event; the last 100,000 are kept. /events streams them."""
     page = await ask(call, queries.EventsQuery(asked.after, asked.limit), answers.EventsPage)
-    found = [views.Event(one.number, one.kind, one.subject, one.customer, one.at_ms) for one in page.events]
-    return Reply(views.Events(found, page.first))
+    found = [schemas.Event(one.number, one.kind, one.subject, one.customer, one.at_ms) for one in page.events]
+    return Reply(schemas.Events(found, page.first))
 
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
-        "POST", "/api/orders", place_order, views.PlacedOrder, Who.CUSTOMER, views.NewOrder, status=201, is_once=True
+        "POST", "/api/orders", place_order, schemas.PlacedOrder, Who.CUSTOMER, schemas.NewOrder, status=201, is_once=True
     ),
-    Operation("GET", "/api/orders", list_orders, views.Orders, Who.CUSTOMER, query=views.OrdersAsked),
-    Operation("GET", "/api/orders/{order}", show_order, views.Order, Who.CUSTOMER),
-    Operation("POST", "/api/orders/{order}/payment", pay_order, views.Standing, Who.CUSTOMER, views.NewPayment),
+    Operation("GET", "/api/orders", list_orders, schemas.Orders, Who.CUSTOMER, query=schemas.OrdersAsked),
+    Operation("GET", "/api/orders/{order}", show_order, schemas.Order, Who.CUSTOMER),
+    Operation("POST", "/api/orders/{order}/payment", pay_order, schemas.Standing, Who.CUSTOMER, schemas.NewPayment),
     Operation(
-        "POST", "/api/orders/{order}/cancellation", cancel_order, views.Standing, Who.CUSTOMER, views.NewCancellation
+        "POST", "/api/orders/{order}/cancellation", cancel_order, schemas.Standing, Who.CUSTOMER, schemas.NewCancellation
     ),
-    Operation("POST", "/api/orders/{order}/shipment", ship_order, views.Standing, Who.MERCHANT, query=views.Parcel),
-    Operation("POST", "/api/orders/{order}/delivery", deliver_order, views.Standing, Who.MERCHANT),
-    Operation("POST", "/api/orders/{order}/return", take_back, views.Standing, Who.MERCHANT, views.NewReturn),
-    Operation("GET", "/api/products", list_products, views.Products, query=views.ProductsAsked),
-    Operation("GET", "/api/products/{sku}", show_product, views.Product),
-    Operation("PUT", "/api/products/{sku}", put_product, views.Product, Who.MERCHANT, views.NewProduct),
-    Operation("DELETE", "/api/products/{sku}", withdraw_product, views.Done, Who.MERCHANT),
-    Operation("POST", "/api/products/{sku}/adjustments", adjust_stock, views.Stock, Who.MERCHANT, views.NewAdjustment),
+    Operation("POST", "/api/orders/{order}/shipment", ship_order, schemas.Standing, Who.MERCHANT, query=schemas.Parcel),
+    Operation("POST", "/api/orders/{order}/delivery", deliver_order, schemas.Standing, Who.MERCHANT),
+    Operation("POST", "/api/orders/{order}/return", take_back, schemas.Standing, Who.MERCHANT, schemas.NewReturn),
+    Operation("GET", "/api/products", list_products, schemas.Products, query=schemas.ProductsAsked),
+    Operation("GET", "/api/products/{sku}", show_product, schemas.Product),
+    Operation("PUT", "/api/products/{sku}", put_product, schemas.Product, Who.MERCHANT, schemas.NewProduct),
+    Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Who.MERCHANT),
+    Operation("POST", "/api/products/{sku}/adjustments", adjust_stock, schemas.Stock, Who.MERCHANT, schemas.NewAdjustment),
     Operation(
         "GET",
         "/api/products/{sku}/adjustments",
         list_adjustments,
-        views.Adjustments,
+        schemas.Adjustments,
         Who.MERCHANT,
-        query=views.AdjustmentsAsked,
+        query=schemas.AdjustmentsAsked,
     ),
-    Operation("GET", "/api/cart", show_cart, views.Cart, Who.CUSTOMER),
-    Operation("PUT", "/api/cart/{sku}", set_cart, views.Cart, Who.CUSTOMER, views.NewQuantity),
-    Operation("POST", "/api/customers", sign_up, views.Session, body=views.Login, status=201),
-    Operation("POST", "/api/sessions", log_in, views.Session, body=views.Login, status=201),
-    Operation("DELETE", "/api/sessions", log_out, views.Done, Who.CUSTOMER),
-    Operation("GET", "/api/days", list_days, views.Days, Who.MERCHANT, query=views.OrdersAsked),
-    Operation("GET", "/api/events", list_events, views.Events, Who.MERCHANT, query=views.EventsAsked),
+    Operation("GET", "/api/cart", show_cart, schemas.Cart, Who.CUSTOMER),
+    Operation("PUT", "/api/cart/{sku}", set_cart, schemas.Cart, Who.CUSTOMER, schemas.NewQuantity),
+    Operation("POST", "/api/customers", sign_up, schemas.Session, body=schemas.Login, status=201),
+    Operation("POST", "/api/sessions", log_in, schemas.Session, body=schemas.Login, status=201),
+    Operation("DELETE", "/api/sessions", log_out, schemas.Done, Who.CUSTOMER),
+    Operation("GET", "/api/days", list_days, schemas.Days, Who.MERCHANT, query=schemas.OrdersAsked),
+    Operation("GET", "/api/events", list_events, schemas.Events, Who.MERCHANT, query=schemas.EventsAsked),
 )  # fmt: skip
 """The first ones are looked for first: placing orders is what must be fast."""

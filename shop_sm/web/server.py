@@ -11,8 +11,8 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from replog.cli_kit import settle_in, write_no_core_dumps
 from replog.errors import ConfigError
 
+from .api.dispatch import encode
 from .app import Shopfront, WebOptions
-from .operations import encode
 from .problems import Problem
 
 HEADER_BYTES_MAX = 32 * 1024

@@ -28,10 +28,10 @@ from shop_sm.limits import DAY_MINOR_MAX, IDENTIFIER_CHARS_MAX, PAYMENTS_TRIED_M
 from shop_sm.model.validation import is_identifier
 from shop_sm.order_status import Action, Status
 from shop_sm.results import OrderAdvanced, RefundOwed, Refusal, SingleResult, TransitionRefused
+from shop_sm.web.problems import Problem
 
 from .json_lines import append_line, open_lines
-from .patience import PatientShop
-from .problems import Problem
+from .retrying_client import PatientShop
 
 LOGGER = logging.getLogger(__name__)
 TRIES = 4

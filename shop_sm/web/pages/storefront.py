@@ -28,15 +28,15 @@ from shop_sm.results import (
     ProductWithdrawn,
     Refusal,
 )
+from shop_sm.web.api.endpoints import order_id
+from shop_sm.web.forms import parse_hidden, parse_quantity, parse_seen
+from shop_sm.web.problems import Problem, failed, refused
+from shop_sm.web.services.authentication import network_of
+from shop_sm.web.services.order_transitions import refusal_of
+from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, FIRST_ATTEMPT, TestProvider, next_attempt, pay
+from shop_sm.web.services.retrying_client import WITHIN_S
 
-from .api import order_id
-from .forms import parse_hidden, parse_quantity, parse_seen
-from .patience import WITHIN_S
-from .paying import ATTEMPT_CHARS_MAX, FIRST_ATTEMPT, TestProvider, next_attempt, pay
-from .problems import Problem, failed, refused
 from .rendering import SESSION, View
-from .steps import refusal_of
-from .visitors import network_of
 
 PRODUCTS_A_PAGE = 24
 EMPTY_PAGES_MAX = 50

@@ -1,0 +1,1 @@
+"""Payments, authentication, the event feed and webhooks."""

@@ -22,8 +22,8 @@ from replog.cli_kit import (
 from replog.errors import ReplogError, Unavailable
 from shop_sm.tools.replica_audit import ReplicaAudit, audit_replica, disagreements
 
-from .connecting import LogReplica, all_replicas
-from .presenting import fields_of
+from .connection import LogReplica, all_replicas
+from .output import fields_of
 
 ROUNDS_MAX = 5
 _PAUSE_S = 0.2

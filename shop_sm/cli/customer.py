@@ -16,8 +16,8 @@ from shop_sm.model.spelling import one_name, one_spelling
 from shop_sm.queries import LoginQuery
 from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
 
-from .connecting import with_shop
-from .presenting import present, time_text
+from .connection import with_shop
+from .output import present, time_text
 
 if TYPE_CHECKING:
     from argon2 import PasswordHasher

@@ -27,7 +27,7 @@ from shop_sm.model.validation import IDENTIFIER_WORDS, is_identifier
 from shop_sm.tools.cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
 from shop_sm.tools.importer import OUTSTANDING, WINDOW, Loader, Progress
 
-from .connecting import open_shop
+from .connection import open_shop
 
 NAME_CHARS_MAX = 40
 

@@ -17,8 +17,8 @@ from shop_sm.model.money import format_money
 from shop_sm.order_status import Action, Status
 from shop_sm.results import LinesRefunded, OrderAdvanced, RefundOwed, Refusal, TransitionRefused
 
-from .connecting import collect, with_shop
-from .presenting import (
+from .connection import collect, with_shop
+from .output import (
     day_text,
     orders_table,
     present,

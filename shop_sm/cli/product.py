@@ -11,8 +11,8 @@ from shop_sm.model.money import format_money, parse_money
 from shop_sm.model.spelling import one_name
 from shop_sm.results import ProductStored, Refusal, SingleResult
 
-from .connecting import collect, with_shop
-from .presenting import present, present_fields, present_list, products_table
+from .connection import collect, with_shop
+from .output import present, present_fields, present_list, products_table
 
 NEW_CURRENCY = "USD"
 

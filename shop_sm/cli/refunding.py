@@ -17,7 +17,7 @@ from shop_sm.model.refunds_due import CANCELLED_WHOLE, refund_command
 from shop_sm.results import LinesRefunded, NothingOwed, OrderAdvanced, Refusal, SingleResult
 from shop_sm.web.services.payments import is_of_provider
 
-from .presenting import time_text
+from .output import time_text
 
 
 async def refund(

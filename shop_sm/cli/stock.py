@@ -5,8 +5,8 @@ from __future__ import annotations
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from shop_sm.results import Refusal
 
-from .connecting import collect, with_shop
-from .presenting import present, present_list, products_table
+from .connection import collect, with_shop
+from .output import present, present_list, products_table
 
 
 def adjust_stock(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, print_json, print_table, print_text
 
-from .connecting import collect, with_shop
-from .presenting import fields_of, present_list, terms_table, totals_table
+from .connection import collect, with_shop
+from .output import fields_of, present_list, terms_table, totals_table
 
 
 def totals(

@@ -181,7 +181,7 @@ def test_what_was_done_stays_done_where_nothing_can_be_printed(full: str, tmp_pa
 def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
     """Whoever reads stderr alone must not take it for a success."""
     program = (
-        "import sys; from shop_sm.cli.presenting import present; from shop_sm.results import Malformed\n"
+        "import sys; from shop_sm.cli.output import present; from shop_sm.results import Malformed\n"
         "sys.exit(present(Malformed(), '', is_refused=True, as_json=True))"
     )
     command = f'exec {sys.executable} -c "$0" > /dev/full'

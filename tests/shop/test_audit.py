@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from shop_sm.answers import AuditPage
-from shop_sm.cli.connecting import all_replicas
+from shop_sm.cli.connection import all_replicas
 from shop_sm.commands import PayOrder, PlaceOrder, RegisterCustomer, SetTerms, Wanted
 from shop_sm.model import keys, records
 from shop_sm.queries import AuditQuery

@@ -56,7 +56,7 @@ def shop(log: MemoryLog, capsys: pytest.CaptureFixture[str], monkeypatch: pytest
     for name in ("REPLOG_ENDPOINTS", "COLUMNS"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr("sys.argv", ["shop"])
-    monkeypatch.setattr("shop_sm.cli.connecting.open_shop", open_shop)
+    monkeypatch.setattr("shop_sm.cli.connection.open_shop", open_shop)
     monkeypatch.setattr("shop_sm.cli.load.open_shop", open_shop)
 
     def run_shop(*words: object) -> Done:

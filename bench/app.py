@@ -8,9 +8,9 @@ import cyclopts
 
 from replog.cli_kit import add_command, new_app, run
 
-from .ending_early import end_as_interrupted
 from .errors import BenchError
 from .interpreter import go_on_with_chosen
+from .partial_results import end_as_interrupted
 
 _LOAD = cyclopts.Group("Under load", sort_key=1)
 _FAULTS = cyclopts.Group("Faults and growth", sort_key=2)

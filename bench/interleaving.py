@@ -24,14 +24,14 @@ from replog import ReplogError
 from replog.cli_kit import note
 
 from .child_process import precise_cpu_s
-from .ending_early import keep_found
+from .cluster_pool import Setup
 from .errors import ChildFailed
 from .load.measurement import Measurement, Series
 from .load.slices import SliceRunner, open_slice_runner
+from .partial_results import keep_found
 from .progress import Step, progress
 from .rounds import Cell, Outcome
 from .run_options import RunOptions
-from .stage import Setup
 from .systems import Cluster
 
 _T = TypeVar("_T")

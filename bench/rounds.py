@@ -11,12 +11,12 @@ import attrs
 from replog import ReplogError
 from replog.cli_kit import note
 
-from .ending_early import keep_found
+from .cluster_pool import Setup, Stage, open_stage
 from .errors import ChildFailed
 from .load.measurement import Measurement, Series
 from .load.plan import LoadPlan
+from .partial_results import keep_found
 from .progress import Step, progress
-from .stage import Setup, Stage, open_stage
 
 _FIRST_WARMUP_S = 3.0
 """Before the first window of a cluster that a virtual machine has yet to compile."""

@@ -13,17 +13,17 @@ import trio
 import replog
 from bench import intervals
 from bench.checkout_system import Checkout
-from bench.ending_early import exit_code
+from bench.cluster_pool import Setup
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
 from bench.intervals import Pair, estimate_ratio, paired
 from bench.load.plan import LoadPlan
+from bench.load_runner import described
+from bench.partial_results import exit_code
 from bench.report.ratios import print_background, print_ratios
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts, print_series
 from bench.rounds import Cell
 from bench.run_options import Count, RunOptions, with_own_defaults
-from bench.stage import Setup
-from bench.under_load import described
 
 _THIS, _OTHER = "this", "other"
 _LOADS = {

@@ -9,15 +9,15 @@ from typing import Any
 import attrs
 import trio
 
-from bench.changing import fill_shop
-from bench.ending_early import exit_code, keep_found
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
-from bench.saving import measure_restoring, measure_saving, saving_row
+from bench.scenarios.backup import measure_restoring, measure_saving, saving_row
+from bench.scenarios.membership_change import fill_shop
 
 
 @with_own_defaults

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.ending_early import exit_code, keep_found
 from bench.inside import codec as inside
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.report.medians import median_rows
 from bench.report.result_file import result_file

@@ -10,13 +10,14 @@ import attrs
 import trio
 
 from bench import intervals
-from bench.ending_early import INTERRUPTED, exit_code
-from bench.gaps import Strike, gap_rows, strike_in_rounds
+from bench.cluster_pool import Setup
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
 from bench.interpreter import this_build
 from bench.intervals import estimate_ratio, paired
 from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
+from bench.load_runner import described
+from bench.partial_results import INTERRUPTED, exit_code
 from bench.peers.catalogue import ALL_PEERS, contestants
 from bench.peers.pysyncobj import PySyncObj
 from bench.progress import progress
@@ -26,9 +27,8 @@ from bench.report.result_file import finite, result_file
 from bench.report.tables import milliseconds, number, series_table
 from bench.rounds import Cell
 from bench.run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
-from bench.stage import Setup
+from bench.scenarios.failover import Strike, gap_rows, strike_in_rounds
 from bench.systems import System
-from bench.under_load import described
 from replog.cli_kit import new_table, note, print_json, print_table
 
 _PEER_CONNECTIONS = 16

@@ -13,9 +13,9 @@ import trio
 
 import replog
 from bench.cost_model import Load, Prices, fit
-from bench.ending_early import exit_code, keep_found
 from bench.errors import ChildFailed
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code, keep_found
 from bench.progress import Step, progress
 from bench.replog_system import Replog, ReplogCluster
 from bench.report.result_file import result_file

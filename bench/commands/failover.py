@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import trio
 
-from bench.ending_early import exit_code
 from bench.errors import BenchError
-from bench.gaps import FAULT_KINDS, FaultKind, Strike, gap_rows, missing_fault, strike_in_rounds
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code
 from bench.peers.catalogue import contestants
 from bench.progress import progress
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, Names, RunOptions, ValueBytes, with_own_defaults
+from bench.scenarios.failover import FAULT_KINDS, FaultKind, Strike, gap_rows, missing_fault, strike_in_rounds
 from replog.cli_kit import note
 
 

@@ -10,9 +10,9 @@ import trio
 
 import replog
 from bench.child_process import python_command, started
-from bench.ending_early import exit_code, keep_found
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.replog_system import Replog, ReplogCluster, ours
 from bench.report.result_file import result_file

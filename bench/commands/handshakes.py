@@ -13,7 +13,7 @@ import trio
 
 import replog
 from bench.child_process import cpu_s
-from bench.ending_early import exit_code, keep_found
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.replog_system import ReplogCluster, ReplogTls
 from bench.report.result_file import result_file

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from bench.cluster_pool import Setup
 from bench.load.plan import LoadPlan
+from bench.load_runner import measure_and_show
 from bench.replog_system import ours
 from bench.report.tables import number
 from bench.rounds import Cell
 from bench.run_options import Count, Numbers, RunOptions, ValueBytes, WithTls
-from bench.stage import Setup
-from bench.under_load import measure_and_show
 
 
 def latency(

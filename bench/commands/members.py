@@ -8,14 +8,20 @@ from typing import Any
 import attrs
 import trio
 
-from bench.changing import fill_shop, measure_pauses, measure_replacement, pause_rows, replacement_row
-from bench.ending_early import exit_code, keep_found
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
+from bench.scenarios.membership_change import (
+    fill_shop,
+    measure_pauses,
+    measure_replacement,
+    pause_rows,
+    replacement_row,
+)
 
 
 @with_own_defaults

@@ -12,16 +12,16 @@ import trio
 
 import replog
 from bench.child_process import cpu_s
-from bench.ending_early import exit_code, keep_found
 from bench.errors import BenchError
-from bench.filling import fill_commands, wait_until_applied
 from bench.load.put_machine import encode_put
 from bench.load.work import key_name
+from bench.partial_results import exit_code, keep_found
 from bench.progress import Step, progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Names, Numbers, RunOptions, ValueBytes, with_own_defaults
+from bench.scenarios.prefill import fill_commands, wait_until_applied
 from replog.config import NodeOptions
 
 Kind = Literal["restart", "crash", "catch_up", "state_transfer", "full_log"]

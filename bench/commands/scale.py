@@ -6,15 +6,15 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from bench.filling import fill_commands, fill_sessions
+from bench.cluster_pool import Prepare, Setup
 from bench.load.plan import LoadPlan
+from bench.load_runner import measure_and_show
 from bench.replog_system import Replog, ReplogCluster
 from bench.report.tables import number
 from bench.rounds import Cell
 from bench.run_options import Count, Numbers, RunOptions, ValueBytes, with_own_defaults
-from bench.stage import Prepare, Setup
+from bench.scenarios.prefill import fill_commands, fill_sessions
 from bench.systems import Cluster
-from bench.under_load import measure_and_show
 
 _FEW_KEYS = 1_000
 

@@ -9,14 +9,14 @@ import attrs
 import trio
 from cyclopts import Parameter
 
-from bench.ending_early import exit_code, keep_found
-from bench.endurance import Endurance, Sample
 from bench.load.plan import LoadPlan
+from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import finite, result_file
 from bench.report.tables import number
 from bench.run_options import Count, RunOptions, ValueBytes, with_own_defaults
+from bench.scenarios.endurance import Endurance, Sample
 from replog.cli_kit import ExitCode, new_table, note, print_json, print_table, print_text
 
 _ROWS = 12

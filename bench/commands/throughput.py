@@ -6,14 +6,14 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
+from bench.cluster_pool import Setup
 from bench.load.plan import LoadPlan
 from bench.load.work import state_machine_for
+from bench.load_runner import measure_and_show
 from bench.replog_system import Replog, ours
 from bench.report.tables import number
 from bench.rounds import Cell
 from bench.run_options import Numbers, RunOptions, ValuesBytes, WithTls
-from bench.stage import Setup
-from bench.under_load import measure_and_show
 
 _BATCH_CALLERS = 4
 _BASE_OUTSTANDING = 256

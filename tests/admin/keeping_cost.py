@@ -20,8 +20,8 @@ from typing import Any
 import trio
 
 import replog
-from bench.changing import wait_until_healthy
 from bench.load.put_machine import PutMachine
+from bench.scenarios.membership_change import wait_until_healthy
 from replog.client import ask_query, ask_status
 from replog.node.clients.registry import Clients
 from replog.node.driver.driver import Driver

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from bench.commands.compare import _gaps, _ratios
-from bench.gaps import Strike
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
+from bench.scenarios.failover import Strike
 
 
 def measurement(system: str, operations: int = 1_000, connections: int = 16, gap_ms: float = 0.0) -> Measurement:

@@ -11,20 +11,20 @@ from pathlib import Path
 
 import pytest
 
-from bench.changing import rate
-from bench.ending_early import INTERRUPTED, exit_code, keep_found
-from bench.endurance import Endurance
+from bench.cluster_pool import Setup
 from bench.errors import BenchError, ChildFailed
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
 from bench.load.window import During
+from bench.load_runner import measure_and_show
+from bench.partial_results import INTERRUPTED, exit_code, keep_found
 from bench.report.tables import print_facts
 from bench.rounds import Cell
 from bench.run_options import RunOptions
-from bench.stage import Setup
+from bench.scenarios.endurance import Endurance
+from bench.scenarios.membership_change import rate
 from bench.systems import Cluster, Host, System
-from bench.under_load import measure_and_show
 
 ROOT = Path(__file__).parent.parent.parent
 

@@ -13,6 +13,7 @@ import pytest
 import trio
 import trio.testing
 
+from bench.cluster_pool import Setup
 from bench.errors import ChildFailed
 from bench.interleaving import Interleaved, measure_interleaved, round_orders, split_rounds
 from bench.intervals import paired
@@ -22,7 +23,6 @@ from bench.load.slices import GeneratorCommand, wait_until_quiet
 from bench.load.window import During
 from bench.rounds import Cell
 from bench.run_options import RunOptions
-from bench.stage import Setup
 from bench.systems import Cluster, Host, System
 
 GENERATOR = """

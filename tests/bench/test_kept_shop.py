@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.changing import fill_shop
+from bench.scenarios.membership_change import fill_shop
 
 
 @pytest.mark.processes

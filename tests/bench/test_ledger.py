@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from bench.commands.steady import _complaints
-from bench.endurance import Endurance
 from bench.load.ledger import Ledger
 from bench.load.plan import LoadPlan
+from bench.scenarios.endurance import Endurance
 
 
 def ledger_after(*events: int | None) -> Ledger:

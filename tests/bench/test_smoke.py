@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from bench.gaps import FAULT_KINDS, missing_fault
 from bench.peers.catalogue import PEERS
+from bench.scenarios.failover import FAULT_KINDS, missing_fault
 
 ROOT = Path(__file__).parent.parent.parent
 TIMEOUT_S = 240

@@ -17,13 +17,13 @@ import attrs
 import trio
 
 import replog
+from bench.child_process import python_command
+from bench.cluster_pool import wait_until_settled
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
 
-from .changing import measured_by, rate, wait_until_healthy
-from .child_process import python_command
-from .errors import ChildFailed
-from .load.measurement import Measurement
-from .load.plan import LoadPlan
-from .stage import wait_until_settled
+from .membership_change import measured_by, rate, wait_until_healthy
 
 _BEFORE_S = 8.0
 _BEHIND_S = 4.0

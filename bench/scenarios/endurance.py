@@ -19,14 +19,13 @@ import psutil  # type: ignore[import-untyped]  # psutil ships no types
 import trio
 
 import replog
+from bench.child_process import Child, python_command, started
+from bench.errors import ChildFailed
+from bench.load.counting import FINAL_S_MAX
+from bench.load.plan import LoadPlan
+from bench.progress import Step
 from replog.cli_kit import note
 from replog.client import ask_status
-
-from .child_process import Child, python_command, started
-from .errors import ChildFailed
-from .load.counting import FINAL_S_MAX
-from .load.plan import LoadPlan
-from .progress import Step
 
 MACHINE = "bench.load.count_machine:CountMachine"
 SAMPLES = 600

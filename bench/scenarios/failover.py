@@ -15,17 +15,16 @@ from typing import Any, Literal, get_args
 import attrs
 import trio
 
+from bench.cluster_pool import wait_until_settled
+from bench.errors import ChildFailed
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.network_namespaces import Network, missing_namespaces, private_network
+from bench.partial_results import keep_found
+from bench.progress import Step
+from bench.systems import LOOPBACK, Cluster, System
 from replog import ReplogError
 from replog.cli_kit import note
-
-from .ending_early import keep_found
-from .errors import ChildFailed
-from .load.measurement import Measurement
-from .load.plan import LoadPlan
-from .network import Network, missing_namespaces, private_network
-from .progress import Step
-from .stage import wait_until_settled
-from .systems import LOOPBACK, Cluster, System
 
 FaultKind = Literal["kill", "stop", "partition"]
 FAULT_KINDS: tuple[FaultKind, ...] = get_args(FaultKind)

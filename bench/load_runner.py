@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from .ending_early import exit_code
+from .partial_results import exit_code
 from .report.result_file import result_file
 from .report.tables import Column, print_series
 from .rounds import Cell, measure_rounds

@@ -12,12 +12,11 @@ from pathlib import Path
 import trio
 
 import replog
-
-from .child_process import python_command
-from .errors import ChildFailed
-from .load.plan import LoadPlan
-from .load.put_machine import encode_put
-from .load.work import key_name, orders, prepare
+from bench.child_process import python_command
+from bench.errors import ChildFailed
+from bench.load.plan import LoadPlan
+from bench.load.put_machine import encode_put
+from bench.load.work import key_name, orders, prepare
 
 _CALLERS = 4
 _COMMANDS_A_CALL = 256
@@ -54,7 +53,7 @@ async def fill_sessions(endpoints: Sequence[str], count: int, log_path: Path) ->
     """Leave ``count`` open sessions behind, as clients do whose processes are killed."""
     for first in range(0, count, _SESSIONS_A_PROCESS):
         some = min(_SESSIONS_A_PROCESS, count - first)
-        command = python_command("bench.filling", "--endpoints", ",".join(endpoints), "--sessions", str(some))
+        command = python_command("bench.scenarios.prefill", "--endpoints", ",".join(endpoints), "--sessions", str(some))
         with log_path.open("ab") as log_file:
             done = await trio.run_process(command, stdout=log_file, stderr=subprocess.STDOUT, check=False)
         if done.returncode:
@@ -93,7 +92,7 @@ async def wait_until_applied(endpoint: str, through: int, *, timeout_s: float = 
 
 
 def _main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench.filling", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.scenarios.prefill", description=__doc__)
     parser.add_argument("--endpoints", required=True)
     parser.add_argument("--sessions", type=int, required=True)
     words = parser.parse_args()

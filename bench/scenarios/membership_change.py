@@ -16,14 +16,14 @@ import attrs
 import trio
 
 import replog
+from bench.child_process import python_command
+from bench.cluster_pool import wait_until_settled
+from bench.errors import BenchError
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.replog_system import ReplogCluster
 
-from .child_process import python_command
-from .errors import BenchError
-from .filling import fill_orders
-from .load.measurement import Measurement
-from .load.plan import LoadPlan
-from .replog_system import ReplogCluster
-from .stage import wait_until_settled
+from .prefill import fill_orders
 
 APART_S = 0.5
 """From the end of one change to the next."""

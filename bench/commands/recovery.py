@@ -14,7 +14,7 @@ import replog
 from bench.child_process import cpu_s
 from bench.errors import BenchError
 from bench.load.put_machine import encode_put
-from bench.load.work import key_name
+from bench.load.workloads import key_name
 from bench.partial_results import exit_code, keep_found
 from bench.progress import Step, progress
 from bench.replog_system import Replog

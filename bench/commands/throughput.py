@@ -8,7 +8,7 @@ import attrs
 
 from bench.cluster_pool import Setup
 from bench.load.plan import LoadPlan
-from bench.load.work import state_machine_for
+from bench.load.workloads import state_machine_for
 from bench.load_runner import measure_and_show
 from bench.replog_system import Replog, ours
 from bench.report.tables import number

@@ -19,10 +19,10 @@ import trio
 
 import replog
 
-from .answer_log import AnswerLog, emit
 from .pacer import Pacer
 from .plan import WORKS, LoadPlan
-from .work import Call, caller, prepare
+from .reply_log import AnswerLog, emit
+from .workloads import Call, caller, prepare
 
 _WINDOW_CHECK_S = 0.05
 _FAILURE_PAUSE_S = 0.002

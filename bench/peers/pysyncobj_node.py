@@ -19,8 +19,8 @@ from typing import Any
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
-from bench.load.answer_log import AnswerLog
 from bench.load.plan import LoadPlan
+from bench.load.reply_log import AnswerLog
 
 _TICK_S = 0.001
 _PERIOD_S = 0.001

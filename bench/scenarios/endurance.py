@@ -21,7 +21,7 @@ import trio
 import replog
 from bench.child_process import Child, python_command, started
 from bench.errors import ChildFailed
-from bench.load.counting import FINAL_S_MAX
+from bench.load.counter_generator import FINAL_S_MAX
 from bench.load.plan import LoadPlan
 from bench.progress import Step
 from replog.cli_kit import note
@@ -123,7 +123,7 @@ class Endurance:
             replicas=self.replicas, state_machine=MACHINE, data_dir=folder / "replicas"
         ) as cluster:
             words = [*self.plan.words(cluster.endpoints), "--every-s", str(self.every_s)]
-            command = python_command("bench.load.counting", *words)
+            command = python_command("bench.load.counter_generator", *words)
             with started(command, log_path=folder / "load.log", has_pipes=True) as child:
                 await self._follow(child, cluster, step)
             try:

@@ -16,7 +16,7 @@ from bench.child_process import python_command
 from bench.errors import ChildFailed
 from bench.load.plan import LoadPlan
 from bench.load.put_machine import encode_put
-from bench.load.work import key_name, orders, prepare
+from bench.load.workloads import key_name, orders, prepare
 
 _CALLERS = 4
 _COMMANDS_A_CALL = 256

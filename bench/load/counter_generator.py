@@ -1,6 +1,6 @@
 """Load generator of the long run: callers that count, each of whose answers is checked.
 
-    python -m bench.load.counting --endpoints HOST:PORT,... --outstanding 1024 --connections 16 --seconds 3600 ...
+    python -m bench.load.counter_generator --endpoints HOST:PORT,... --outstanding 1024 --connections 16 --seconds 3600 ...
 
 One JSON line when it begins, one an interval with what was answered in it, and one ``result`` at the end, after every
 counter has been read. Unlike the other generators it keeps nothing of an answer beyond its interval: an hour of them
@@ -20,11 +20,11 @@ import trio
 
 import replog
 
-from .answer_log import emit
 from .count_machine import encode_add, key_of, read_count
+from .counter_checker import Ledger
 from .latencies import Latencies
-from .ledger import Ledger
 from .plan import LoadPlan
+from .reply_log import emit
 
 _FAILURE_PAUSE_S = 0.002
 FINAL_S_MAX = 60.0
@@ -131,7 +131,7 @@ class Run:
 
 
 def _read_command_line() -> tuple[list[str], LoadPlan, float]:
-    parser = argparse.ArgumentParser(prog="python -m bench.load.counting", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.load.counter_generator", description=__doc__)
     parser.add_argument("--endpoints", required=True)
     for name in ("outstanding", "connections", "value-bytes", "keys"):
         parser.add_argument(f"--{name}", type=int, default=1)

@@ -33,8 +33,8 @@ PUBLIC = {
 
 EXCEPTIONS = {
     "bench/load/flood.py": "does what no client of the library would",
-    "bench/inside/codec.py": "measures what a command's way through bytes costs, step by step",
-    "bench/inside/storage.py": "measures what the stores alone cost on a disk",
+    "bench/micro/codec.py": "measures what a command's way through bytes costs, step by step",
+    "bench/micro/storage.py": "measures what the stores alone cost on a disk",
 }
 
 TYPING_CIRCLES = {

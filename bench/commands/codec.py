@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.inside import codec as inside
+from bench.micro import codec as inside
 from bench.partial_results import exit_code, keep_found
 from bench.progress import progress
 from bench.report.medians import median_rows

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from bench.inside import storage as inside
+from bench.micro import storage as inside
 from bench.partial_results import exit_code, keep_found
 from bench.progress import Step, progress
 from bench.report.medians import median_rows

@@ -36,7 +36,7 @@ COMMANDS = (
     (_REPORT, "compare", "compare:compare", "The same puts on replog and on what people would take instead."),
     (_REPORT, "against", "against:against", "This version beside another checkout of it, in short turns."),
     (_REPORT, "plot", "plot:plot", "The newest results as pictures."),
-    (_REPORT, "all", "everything:everything", "The measurements one after the other, then the pictures."),
+    (_REPORT, "all", "run_all:everything", "The measurements one after the other, then the pictures."),
 )  # fmt: skip
 """Group, word, module and function, and the one line of the list."""
 

@@ -58,7 +58,7 @@ def test_users_of_the_library_use_no_private_name(path: Path) -> None:
 
 def test_only_of_a_command_nobody_says_to_ask_again() -> None:
     """Whoever changes the cluster has no id to send again; ``of_request`` says that the same again does no harm."""
-    of_commands = {"replog.client.core.session", "replog.client.core.callers", "replog.client.core.session_identity"}
+    of_commands = {"replog.client.core.session", "replog.client.core.session_identity"}
     for path in files("replog"):
         if module_of(path) not in of_commands:
             assert not re.search(r"(?<!class )\bOutcomeUnknown\([^)]", path.read_text()), path

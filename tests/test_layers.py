@@ -41,7 +41,7 @@ TYPING_CIRCLES = {
     ("replog.sim.host.client_port", "replog.sim.host.host"),
     ("replog.sim.host.peer_port", "replog.sim.host.host"),
     ("replog.sim.host.disk_ports", "replog.sim.host.host"),
-    ("replog.sim.host.starting", "replog.sim.host.host"),
+    ("replog.sim.host.host", "replog.sim.host.host"),
     ("replog.sim.host.instrumentation", "replog.sim.host.host"),
 }
 """Modules of one package where the first imports the second for the type checker alone: the parts of a

@@ -37,8 +37,8 @@ from replog.storage.lmdb import environment
 from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
-from replog.storage.state.beside import records_beside
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import records_beside
 
 from .node.machines import Ledger
 

@@ -12,6 +12,10 @@ warnings never raise, and the text of an exception, which may name an address or
 nothing.
 
 Never: read a clock; let an exception out of a command reach the node.
+
+Reads of the state from outside a slot.
+
+Never: let a read see a part of a slot.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from contextvars import Context
-from typing import Any
+from typing import Any, TypeVar
 
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -49,13 +53,34 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .reading import Reading
 from .session_handler import SessionDoor
 from .sessions import SessionOptions, Sessions
-from .state_access import StagedState
+from .state_access import Reader, StagedState
 from .submissions import Commands, MalformedSubmission, SessionSettings, decode_submission
 from .time_slice import Pace, never
 from .tracebacks import TracebackLog
+
+_T = TypeVar("_T")
+
+
+class Reading:
+    """All of one state's, and what went wrong with the state in one of them."""
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self.failure: StorageError | None = None
+        self.misuse = ""
+
+    def read(self, ask: Callable[[Reader], _T]) -> _T:
+        """Each read has a view of its own, closed behind it: only the replica that was asked could go on with it."""
+        view = Reader(self._store)
+        try:
+            return ask(view)
+        finally:
+            view.close()
+            self.failure = self.failure or view.failure
+            self.misuse = self.misuse or view.misuse
+
 
 BYTES_A_KEY = 1024
 

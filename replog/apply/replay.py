@@ -4,12 +4,22 @@ The state machine was only named. Another one, or another version of it, leads t
 show it where they are known; else that commands fail is all there is to see.
 
 Never: let an interrupt from the keyboard look like a command that fails.
+
+An interrupt from the keyboard while a state machine runs comes out of it like an error of its own.
+
+A node's event loop keeps interrupts away from commands (``node.server.Node.guarded``); this is for what runs them
+without one.
+
+Never: lose an interrupt.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from types import MappingProxyType
+import signal
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from types import FrameType, MappingProxyType
 from typing import Final
 
 import attrs
@@ -21,8 +31,51 @@ from replog.paxos.values import stamp_of
 from .applier import Applier
 from .compatibility import python_tag
 from .executor import Outcome
-from .interrupts import interrupts_heard_later
 from .outcomes import Replies
+
+
+@contextmanager
+def interrupts_heard_later() -> Iterator[None]:
+    """Ctrl-C is heard at the end of this: no command is interrupted."""
+    heard: list[int] = []
+    try:
+        with _heard_by(lambda number, _frame: heard.append(number)):
+            yield
+    finally:
+        if heard:
+            signal.raise_signal(signal.SIGINT)
+
+
+@contextmanager
+def interrupts_heard_again() -> Iterator[None]:
+    """Ctrl-C interrupts at once, and once more at the end of this: a command may have taken it for its own error."""
+    heard: list[int] = []
+
+    def interrupt(number: int, _frame: FrameType | None) -> None:
+        heard.append(number)
+        raise KeyboardInterrupt
+
+    try:
+        with _heard_by(interrupt):
+            yield
+    finally:
+        if heard:
+            signal.raise_signal(signal.SIGINT)
+
+
+@contextmanager
+def _heard_by(handler: object) -> Iterator[None]:
+    """In place of a handler of Python's; where there is none, or in another thread, nothing changes."""
+    before = signal.getsignal(signal.SIGINT)
+    if not callable(before) or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    signal.signal(signal.SIGINT, handler)  # type: ignore[arg-type]
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
 
 _UNFLUSHED_KEYS_MAX: Final = 250_000
 

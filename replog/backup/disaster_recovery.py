@@ -20,9 +20,8 @@ from typing import Any, Final
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import Meta, read_meta, read_restored
+from replog.apply.metadata import Meta, begin_new_life, read_meta, read_restored
 from replog.apply.replay import Replayed, refuse_other_python, replay
-from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.backup.salvage import Survey, Tell, survey, values_left
 from replog.backup.segment_file import chains, digests_of

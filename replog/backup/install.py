@@ -24,9 +24,9 @@ from replog.storage.files.preallocation import is_of_no_space
 from replog.storage.lmdb.environment import DATA_FILE, put_in_place
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
-from replog.storage.state.beside import read_genesis
 from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_folder
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import read_genesis
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:

@@ -1,10 +1,13 @@
 """A new cluster from a backup: as it stood then or, with an archive of the log, at any later slot or moment.
 
 The state machine is needed only to replay an archive.
+
+Whether a backup can be restored: shown by doing it, in a folder that is thrown away.
 """
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -12,12 +15,11 @@ from typing import Any
 import attrs
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import Meta, read_meta
+from replog.apply.metadata import Meta, begin_new_life, read_meta
 from replog.apply.replay import Replayed, refuse_other_python, replay
-from replog.apply.restoring import begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
-from replog.errors import Refused, StorageFull
+from replog.errors import Damaged, Refused, StorageFull
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import stamp_of
@@ -187,3 +189,37 @@ def session_options(terms: dict[str, str]) -> SessionOptions:
     told = {name.removeprefix(_SESSIONS): int(value) for name, value in terms.items() if name.startswith(_SESSIONS)}
     known = {field.name for field in attrs.fields(SessionOptions)}
     return SessionOptions(**{name: value for name, value in told.items() if name in known})
+
+
+def check_backup(
+    path: Path,
+    *,
+    make_machine: Callable[[], Any] | None = None,
+    progress: Progress = lambda _done, _all: None,
+) -> tuple[BackupFacts, list[str]]:
+    """Load the backup ``path`` into a state store; returns what it is, and what the state machine finds wrong with it.
+
+    Parameters
+    ----------
+    make_machine: makes the state machine whose ``violations`` are asked for; None: none are.
+    progress: told how many bytes are read, and of how many.
+
+    Raises
+    ------
+    Refused: it is no backup of this release; or there is no room for it where temporary files are (TMPDIR).
+    Damaged: it is damaged; the message names the place.
+    StorageError: that disk fails.
+    OSError: it can't be read.
+    """
+    with BackupFile(path) as backup, tempfile.TemporaryDirectory(prefix="replog-verify-") as folder:
+        store = LmdbStateStore.open(Path(folder) / "state")
+        try:
+            load_into(store, backup, Path(folder), progress)
+            meta, facts = read_meta(store), backup.facts
+            if (meta.applied_through, meta.digest.hex()) != (facts.slot, facts.digest):
+                raise Damaged(f"{path} holds the state at slot {meta.applied_through}, not the one that it says.")
+            if make_machine is None:
+                return facts, []
+            return facts, Applier(make_machine(), store, session_options(facts.terms)).violations()
+        finally:
+            store.close()

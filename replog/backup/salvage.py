@@ -30,9 +30,8 @@ from replog.storage.datadir.migration import refuse_first_release
 from replog.storage.log.interface import Identity
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFile
-from replog.storage.state.beside import read_genesis, read_members
 from replog.storage.state.interface import MEMBERSHIP_KEY
-from replog.storage.state.read_only import verify_state
+from replog.storage.state.read_only import read_genesis, read_members, verify_state
 
 Tell = Callable[[str], None]
 """Hears in words what is being done."""

@@ -20,8 +20,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Literal, TextIO
 
+from .console import shown, shown_in_json
 from .log_sink import open_standard_streams
-from .shown import shown, shown_in_json
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType

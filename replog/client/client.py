@@ -35,9 +35,9 @@ from .arguments import (
     timeout_checked,
 )
 from .call import Receipt
-from .core.backoff import Backoff
 from .core.endpoints import Endpoints
 from .core.reads import Answer, Question, Read
+from .core.retry import Backoff
 from .dialer import Dialler
 from .follow import FollowedLog, Follower
 from .io_loop import Traffic

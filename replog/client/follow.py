@@ -30,10 +30,10 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 
-from .core.backoff import Backoff
 from .core.endpoints import Endpoints
 from .core.keepalive import Patience, Silence, Verdict
 from .core.reads import refused
+from .core.retry import Backoff
 from .io_loop import DIAL_ERRORS
 from .options import ClientOptions
 

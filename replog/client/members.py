@@ -27,8 +27,8 @@ from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
 from .arguments import address_checked, by_node_checked, count_checked, incarnation_checked, nodes_checked
-from .core.backoff import Backoff
 from .core.reads import Question
+from .core.retry import Backoff
 from .options import ClientOptions
 
 if TYPE_CHECKING:

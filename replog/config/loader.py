@@ -23,8 +23,7 @@ from replog.paxos.ballot import NodeId
 from replog.storage.datadir.format import path_of
 
 from .keys import TABLES, environment_variables, settings
-from .problems import problems
-from .validation import converter
+from .validation import converter, problems
 
 
 def load_config(path: str | Path, overrides: Mapping[str, object] = {}) -> ReplicaConfig:

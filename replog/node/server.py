@@ -39,8 +39,7 @@ from .assembly import Origin, begin_life
 from .driver.driver import Driver
 from .driver.reconcile import reconcile
 from .driver.stage_latency import LONG_TURN_S
-from .event_log import SteadyLog
-from .event_memory import EventMemory
+from .event_log import EventMemory, SteadyLog
 from .interface.events import (
     Event,
     HandOver,

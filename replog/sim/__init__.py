@@ -7,7 +7,6 @@ Never: touch anything real.
 """
 
 from .runner import SeedResult, SimulationReport, replay, run_seed, run_seeds
-from .users_workload import load_workload
-from .workload import Workload
+from .workload import Workload, load_workload
 
 __all__ = ["SeedResult", "SimulationReport", "Workload", "load_workload", "replay", "run_seed", "run_seeds"]

@@ -27,8 +27,7 @@ from replog.errors import Lacking
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .users_workload import load_workload
-from .workload import UNSTEADY, Unsteady
+from .workload import UNSTEADY, Unsteady, load_workload
 
 HASH_SEEDS = {"1": "EAST-24", "2": "WEST+24"}
 """And what time it is there (TZ): on neither it is the same day as here."""

@@ -17,7 +17,7 @@ from functools import partial
 
 import msgspec
 
-from replog.apply.interrupts import interrupts_heard_again
+from replog.apply.replay import interrupts_heard_again
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
 
@@ -26,15 +26,14 @@ from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from .clients.adversary import Stranger
 from .clients.client import Client, ClientWeather
 from .clients.subscriber import Follower
+from .disk import SimDisk
 from .faults.injector import Faults
 from .host.host import Host
 from .host.options import HostOptions
-from .log_disk import SimDisk
 from .network import Network
 from .scheduler import Trace, World
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
-from .users_workload import UsersWorkload, load_workload
-from .workload import Findings, Workload, joined
+from .workload import Findings, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000
 """When a simulated life begins, so that clocks can be wrong by years either way."""

@@ -20,8 +20,8 @@ from replog.paxos.options import PaxosOptions
 
 from .clients.client import ClientWeather
 from .clients.links import LinkWeather
+from .disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .host.options import HostOptions
-from .log_disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .network import Weather
 from .scheduler import World
 

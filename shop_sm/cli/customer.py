@@ -12,7 +12,7 @@ from replog.errors import ConfigError
 from shop_sm.answers import CustomerAnswer, LoginAnswer, NotFound
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
-from shop_sm.model.spelling import one_name, one_spelling
+from shop_sm.model.validation import one_name, one_spelling
 from shop_sm.queries import LoginQuery
 from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
 

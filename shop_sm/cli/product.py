@@ -8,7 +8,7 @@ from shop_sm.answers import NotFound, ProductAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeProduct, PutProduct
 from shop_sm.model.money import format_money, parse_money
-from shop_sm.model.spelling import one_name
+from shop_sm.model.validation import one_name
 from shop_sm.results import ProductStored, Refusal, SingleResult
 
 from .connection import collect, with_shop

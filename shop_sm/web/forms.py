@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from shop_sm.limits import QUANTITY_MAX
 from shop_sm.model.money import parse_money
-from shop_sm.model.spelling import one_name
+from shop_sm.model.validation import one_name
 
 from .problems import Problem
 

@@ -7,8 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import META_KEY, Meta, encode_meta
-from replog.apply.restoring import begin_new_life, flush
+from replog.apply.metadata import META_KEY, Meta, begin_new_life, encode_meta, flush
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import Lineage

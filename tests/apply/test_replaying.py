@@ -11,12 +11,10 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.compatibility import python_tag
-from replog.apply.interrupts import interrupts_heard_again, interrupts_heard_later
 from replog.apply.limits import OFFSET_BITS
-from replog.apply.metadata import Meta, write_meta
+from replog.apply.metadata import Meta, begin_new_life, write_meta
 from replog.apply.outcomes import SessionGone
-from replog.apply.replay import refuse_other_python, replay
-from replog.apply.restoring import begin_new_life
+from replog.apply.replay import interrupts_heard_again, interrupts_heard_later, refuse_other_python, replay
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission
 from replog.errors import Refused

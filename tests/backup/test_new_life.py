@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from replog.apply.limits import OFFSET_BITS
+from replog.apply.metadata import GAP_SLOTS, begin_new_life
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened
-from replog.apply.restoring import GAP_SLOTS, begin_new_life
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import OpenSession, session_key
 from replog.errors import Refused

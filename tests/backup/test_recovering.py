@@ -22,7 +22,7 @@ from replog.net.link import Link
 from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, open_directory, read_identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES, decode_header
-from replog.storage.log.journal.journal_reading import read_records
+from replog.storage.log.journal.recovery import read_records
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address

@@ -11,7 +11,7 @@ from rich.console import Console
 
 from replog.cli.support.cluster_view import COLUMNS, format_bytes, format_offset, member_table, render_cluster, short_id
 from replog.cli_kit import print_text
-from replog.cli_kit.shown import shown
+from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import MemberReport, judge
 
 from .clusters import down, up

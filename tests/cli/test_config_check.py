@@ -303,7 +303,7 @@ def test_a_resolver_that_hangs_holds_nobody_up(
     replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is not known in time is said to be so; the other names are judged all the same."""
-    monkeypatch.setattr("replog.cli.node.host_names.LOOK_UP_S", 0.2)
+    monkeypatch.setattr("replog.cli.node.config_check.LOOK_UP_S", 0.2)
     try:
         named(replog, file, "slow.test:7101")
         (warning,) = warnings(replog, file)

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from replog.cli_kit import done, new_table, note, print_json, print_line, print_table, print_text, run
+from replog.cli_kit.console import shown
 from replog.cli_kit.printing import stdout_console
-from replog.cli_kit.shown import shown
 
 HOSTILE = [
     "[/]",

@@ -7,8 +7,8 @@ from itertools import chain, combinations
 
 import pytest
 
-from replog.client.admin import reachability
-from replog.client.admin.reachability import Reach, gaps
+from replog.client.admin import quorum_analysis
+from replog.client.admin.quorum_analysis import Reach, gaps
 
 
 def nodes(count: int) -> list[str]:
@@ -74,7 +74,7 @@ def test_the_count_is_what_trying_every_failure_finds(monkeypatch: pytest.Monkey
         lost for size in range(count + 1) for lost in combinations(network.voters, size) if not works_without(lost)
     ]
     assert network.survives() == min(map(len, fatal)) - 1
-    monkeypatch.setattr(reachability, "EXACT_VOTERS_MAX", 0)
+    monkeypatch.setattr(quorum_analysis, "EXACT_VOTERS_MAX", 0)
     assert network.survives() <= min(map(len, fatal)) - 1
 
 

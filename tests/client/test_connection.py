@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from replog.client.core.backoff import Backoff
 from replog.client.core.connection_state import TRANSITIONS, Connection, Event, State
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES, Verdict
 from replog.client.core.reads import Read, Reads
+from replog.client.core.retry import Backoff
 from replog.client.options import ClientOptions
 from replog.client.waiters import Parked
 from replog.net.link import Flow

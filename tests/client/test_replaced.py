@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.restoring import begin_new_life
+from replog.apply.metadata import begin_new_life
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import Conversation

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.client.core.queues import Pending
-from replog.client.core.resending import Resending
+from replog.client.core.retry import Resending
 
 
 def test_a_refusal_further_on_keeps_what_is_held_back() -> None:

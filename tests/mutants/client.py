@@ -11,7 +11,7 @@ TESTS = (
 )
 SESSION = "client/core/session.py"
 PENDING = "client/core/queues.py"
-RESENDING = "client/core/resending.py"
+RESENDING = "client/core/retry.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
@@ -51,7 +51,7 @@ MUTANTS = (
         "if not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:",
         "if message:",
     ),
-    _mutant("pauses do not grow", "client/core/backoff.py", "min(2 * pause_s, self._max_s)", "pause_s"),
+    _mutant("pauses do not grow", "client/core/retry.py", "min(2 * pause_s, self._max_s)", "pause_s"),
     _mutant("what is refused goes again whole", SESSION, "            self._retry.begin_probing()\n", ""),
     _mutant(
         "what nobody waits for is sent for ever",

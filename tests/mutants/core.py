@@ -21,7 +21,7 @@ PROMISES = "paxos/replication/promises.py"
 CATCH_UP = "paxos/catch_up/requester.py"
 TEACHER = "paxos/catch_up/responder.py"
 STANDING = "paxos/shared/local_state.py"
-ROLES = "paxos/roles.py"
+ROLES = "paxos/replica.py"
 MEMBERS = "paxos/reconfiguration/change.py"
 DIVERGENCE = "paxos/replication/divergence.py"
 LOG_TIME = "paxos/replication/log_time.py"
@@ -29,14 +29,14 @@ SESSIONS = "apply/sessions.py"
 DRIVER = "node/driver/driver.py"
 APPLYING = "node/driver/apply_queue.py"
 SENDING = "node/driver/peer_sender.py"
-THRIFTY = "node/driver/thrifty.py"
+THRIFTY = "node/driver/peer_sender.py"
 STATE_JOBS = "node/state_jobs/scheduler.py"
 SERVING = "node/driver/client_dispatch.py"
 CLIENT_INBOX = "node/clients/inbox.py"
 CLIENTS = "node/clients/registry.py"
 CLIENT_READS = "node/clients/reads.py"
 FOLLOWERS = "node/clients/subscriptions.py"
-SILENCE = "node/driver/silence.py"
+SILENCE = "node/driver/peer_handler.py"
 
 _NO_PROMISE_ASSERT = Change(ACCEPTOR, "        assert ballot >= self.promise, (ballot, self.promise)  # P2\n", "")
 _NO_HELD_ASSERT = Change(
@@ -702,7 +702,7 @@ MUTANTS = (
                 "                    min(message.through, chosen_through),\n",
                 "                    Slot(chosen_through + self._options.accept_ahead_slots_max),\n",
             ),
-            Change(TEACHER, "from .effects import", "from .ballot import Slot\nfrom .effects import"),
+            Change(TEACHER, "import BEFORE_LOG\n", "import BEFORE_LOG, Slot\n"),
             Change(
                 TEACHER,
                 "        assert not slots or slots[-1].slot <= self._standing.chosen_through, slots[-1]  # P8\n",
@@ -1253,14 +1253,14 @@ MUTANTS = (
     Mutant(
         "a client says of what it sent that it is not done",
         0,
-        (Change("client/core/callers.py", "    if call.is_sent:\n", "    if False:\n"),),
+        (Change("client/core/session.py", "    if call.is_sent:\n", "    if False:\n"),),
     ),
     Mutant(
         "a client forgets a gap behind one that was closed meanwhile",
         0,
         (
             Change(
-                "client/core/resending.py",
+                "client/core/retry.py",
                 "self.due_from = pending.first\n        if self._began",
                 "self.due_from = self.due_from or pending.first\n        if self._began",
             ),
@@ -1440,7 +1440,7 @@ MUTANTS = (
     Mutant(
         "a follower without clients gathers for ever",
         0,
-        (Change("node/driver/gathering.py", "now_s < self._until_s and ", ""),),
+        (Change("node/driver/apply_queue.py", "now_s < self._until_s and ", ""),),
     ),
     Mutant(
         "what has gathered asks for no turn",
@@ -1451,7 +1451,7 @@ MUTANTS = (
     Mutant(
         "slots gather while a client waits",
         0,
-        (Change("node/driver/gathering.py", " and not self._clients", ""),),
+        (Change("node/driver/apply_queue.py", " and not self._clients", ""),),
         tests=("tests/node/test_gathering.py",),
     ),
     Mutant(
@@ -1463,7 +1463,7 @@ MUTANTS = (
     Mutant(
         "a peer is spared for longer though nothing is chosen without it",
         0,
-        (Change("node/driver/thrifty.py", " and self._is_chosen(Slot(slot - 1))", ""),),
+        (Change("node/driver/peer_sender.py", " and self._is_chosen(Slot(slot - 1))", ""),),
         tests=("tests/node/test_thrift.py",),
     ),
     Mutant(

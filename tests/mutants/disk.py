@@ -8,7 +8,7 @@ from __future__ import annotations
 from .planting import Change, Mutant
 
 JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"
-READING = "storage/log/journal/journal_reading.py"
+READING = "storage/log/journal/recovery.py"
 LOG_DISK = ("tests/sim/test_log_disk.py",)
 """Where commands are too short to make what is wrong show."""
 
@@ -85,7 +85,9 @@ MUTANTS = (
         "a full disk holds a promise up",
         0,
         (
-            Change(JOURNALED, "from ..errors import Damaged\n", "from ..errors import Damaged, StorageFull\n"),
+            Change(
+                JOURNALED, "from replog.errors import Damaged\n", "from replog.errors import Damaged, StorageFull\n"
+            ),
             Change(
                 JOURNALED,
                 "        return self._has_room(records)\n\n    def _has_room",

@@ -18,7 +18,7 @@ class Place:
     tests: tuple[str, ...]
 
 
-GRAPH = Place("client/admin/reachability.py", ("tests/cli/test_reachability.py", "tests/cli/test_cluster_report.py"))
+GRAPH = Place("client/admin/quorum_analysis.py", ("tests/cli/test_reachability.py", "tests/cli/test_cluster_report.py"))
 NAMES = Place("net/resolver.py", ("tests/node/test_names.py",))
 DIALLING = Place("net/dial.py", ("tests/node/test_dialing.py",))
 PLACES = Place("node/transport/connection_limits.py", ("tests/node/test_places.py",))
@@ -35,8 +35,8 @@ KINDS = Place("paxos/option_validation.py", ("tests/paxos/test_option_kinds.py",
 PATIENCE = Place("client/core/keepalive.py", ("tests/client/test_connection.py",))
 KEPT = Place("apply/sessions.py", ("tests/apply/test_sessions.py",))
 PRINTING = Place("cli_kit/printing.py", ("tests/cli/test_printing.py",))
-SHOWN = Place("cli_kit/shown.py", ("tests/cli/test_printing.py",))
-HOSTS = Place("cli/node/host_names.py", ("tests/cli/test_config_check.py",))
+SHOWN = Place("cli_kit/console.py", ("tests/cli/test_printing.py",))
+HOSTS = Place("cli/node/config_check.py", ("tests/cli/test_config_check.py",))
 SUBMITTED = Place("wire/client_messages.py", ("tests/codec/test_submissions.py",))
 NOTES = Place("node/transport/link_log.py", ("tests/node/test_link_notes.py",))
 ADMISSION = Place("node/runtime/handshake.py", ("tests/node/test_lineage.py",))

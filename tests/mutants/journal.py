@@ -21,7 +21,7 @@ TESTS = (
 POWER_CUTS = TESTS[-1:]
 LAYOUT, READING, FILE = (
     "storage/log/journal/format.py",
-    "storage/log/journal/journal_reading.py",
+    "storage/log/journal/recovery.py",
     "storage/log/journal/file.py",
 )
 JOURNALED, OPENING = "storage/log/journal/store.py", "storage/log/journal/recovery.py"
@@ -102,7 +102,7 @@ MUTANTS = (
     ),
     _mutant(
         "what is below the floor is shown",
-        "storage/log/journal/overlay.py",
+        "storage/log/journal/store.py",
         " for record in write.slots if record.slot > self._floor}",
         " for record in write.slots}",
     ),

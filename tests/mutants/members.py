@@ -11,7 +11,7 @@ REPLICA = "paxos/replica.py"
 LEADERSHIP = "paxos/leader/leadership.py"
 PROMISES = "paxos/replication/promises.py"
 STANDING = "paxos/shared/local_state.py"
-ROLES = "paxos/roles.py"
+ROLES = "paxos/replica.py"
 MEMBERS = "paxos/reconfiguration/change.py"
 DRIVER = "node/driver/driver.py"
 RETENTION = "paxos/catch_up/retention.py"
@@ -158,7 +158,7 @@ MUTANTS = (
     Mutant(
         "who has stayed at one node does not hear of newcomers",
         0,
-        (Change("node/driver/notices.py", "for link in clients.links:", "for link in ():"),),
+        (Change("node/driver/driver.py", "for link in clients.links:", "for link in ():"),),
         tests=("tests/node/test_members.py",),
     ),
     Mutant(
@@ -199,9 +199,9 @@ MUTANTS = (
             ),
             Change(
                 "storage/datadir/rejoin.py",
-                "from ..disk.durable_files import sync_folder, write_durably\n",
-                "from ..disk.durable_files import sync_folder, write_durably\n"
-                "from ..disk.environment import open_environment\n",
+                "from replog.storage.files.atomic import sync_folder, write_durably\n",
+                "from replog.storage.files.atomic import sync_folder, write_durably\n"
+                "from replog.storage.lmdb.environment import open_environment\n",
             ),
         ),
         tests=("tests/storage/test_rejoining.py",),

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from replog.node.driver.gathering import GATHERED_BYTES_MAX, SHORT_TURN_S
+from replog.node.driver.apply_queue import GATHERED_BYTES_MAX, SHORT_TURN_S
 from replog.node.interface.events import ClientClosed, ClientMessages, PeerClosed, SlotAwaited, StopApplying
 from replog.node.settings import NodeOptions
 from replog.state_machine import Command, State

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from replog.net.tls.handshake_scheduler import HandshakeTurns
-from replog.node.transport.accepting import AT_ONCE_MAX, accepted
+from replog.node.transport.transport import AT_ONCE_MAX, accepted
 
 
 @attrs.define(eq=False)

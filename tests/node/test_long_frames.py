@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from replog.net.link import Link
-from replog.node.transport.long_frames import rest_of_frame
+from replog.node.transport.transport import rest_of_frame
 from replog.wire.codec import Kind, encode_frame
 from tests.paxos.build import accept, ballot
 

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from replog.histogram import Histogram
-from replog.node.event_memory import EventMemory
+from replog.node.event_log import EventMemory
 from replog.node.monitoring import metrics as metrics_module
 from replog.node.monitoring import sampler
 from replog.node.monitoring import status as report_module
@@ -26,7 +26,7 @@ from replog.node.monitoring.health import live_checks, ready_checks
 from replog.node.monitoring.metrics import METRICS
 from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
 from replog.paxos.effects import LogWrite
-from replog.paxos.roles import ReplicaStatistics
+from replog.paxos.replica import ReplicaStatistics
 from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
 

@@ -10,7 +10,7 @@ import trio
 from structlog.testing import capture_logs
 
 from replog.net.link import Link
-from replog.node.driver.silence import SilentLinks
+from replog.node.driver.peer_handler import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.node.driver.thrifty import KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
+from replog.node.driver.peer_sender import KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import FetchSnapshot, Message
 

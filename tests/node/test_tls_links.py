@@ -23,9 +23,8 @@ from replog.client.admin.status_poll import look
 from replog.errors import ConfigError
 from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.memory_budget import Budget
-from replog.net.tls.channel import TlsError, TlsSocket
+from replog.net.tls.channel import RECORDS_AT_ONCE_MAX, Records, TlsError, TlsSocket
 from replog.net.tls.credentials import Credentials, TlsOptions
-from replog.net.tls.tls_records import RECORDS_AT_ONCE_MAX, Records
 from replog.pki.ca import Authority
 from replog.wire.client_messages import Ping, Pong, QueryAnswers
 from replog.wire.codec import Kind, encode_frame

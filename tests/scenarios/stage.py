@@ -28,9 +28,9 @@ from replog.paxos.messages import AcceptedSlot, Message, TransferLeadership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.sim.checkers.protocol import ProtocolChecker
+from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host, address_of
 from replog.sim.host.options import DiskWeather, HostOptions
-from replog.sim.log_disk import SimDisk
 from replog.sim.network import Network, Weather
 from replog.sim.scheduler import World
 from replog.storage.state.memory_store import MemoryStateStore

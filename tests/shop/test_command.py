@@ -14,11 +14,11 @@ import attrs
 import pytest
 
 from replog.cli_kit import ExitCode, run
-from replog.cli_kit.shown import shown
+from replog.cli_kit.console import shown
 from shop_sm.cli.app import GROUPS, WORDS, build_app
 from shop_sm.client import ShopClient
 from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
-from shop_sm.model.spelling import one_name
+from shop_sm.model.validation import one_name
 from shop_sm.queries import LoginQuery
 
 from .memory_log import MemoryLog

@@ -16,9 +16,9 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
 from replog.sim.checkers.protocol import ProtocolChecker
+from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host
 from replog.sim.host.options import HostOptions
-from replog.sim.log_disk import SimDisk
 from replog.sim.network import Network, Weather
 from replog.sim.scheduler import World
 from replog.sim.workload import RegisterWorkload

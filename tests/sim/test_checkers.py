@@ -31,8 +31,7 @@ from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confi
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.sim.checkers.linearizability import ATTEMPTS_PER_S_MAX, LATE_S_MAX, Acknowledged, Answered, History, judge
-from replog.sim.checkers.protocol import MESSAGES_BURST, MESSAGES_PER_S, ProtocolChecker, ViolationFound
-from replog.sim.checkers.read_checks import ReadChecker
+from replog.sim.checkers.protocol import MESSAGES_BURST, MESSAGES_PER_S, ProtocolChecker, ReadChecker, ViolationFound
 from replog.sim.disk import SimLogStore
 from replog.sim.workload import RegisterWorkload
 from replog.storage.state.memory_store import MemoryStateStore

@@ -35,7 +35,7 @@ from replog.storage.log.journal.format import (
     encode_body,
     encode_header,
 )
-from replog.storage.log.journal.journal_reading import Anchor, Found, check_anchor, read_records
+from replog.storage.log.journal.recovery import Anchor, Found, check_anchor, read_records
 from replog.storage.log.records import JournalMark
 
 RING = Ring(b"journal of tests", 64 * 1024)

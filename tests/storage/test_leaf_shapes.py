@@ -15,8 +15,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.leaf_shapes import NODE_HEADER_BYTES, LeafShapes
-from replog.storage.lmdb.page_check import PageReport, check_pages
+from replog.storage.lmdb.page_check import NODE_HEADER_BYTES, LeafShapes, PageReport, check_pages
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.lmdb_store import LmdbLogStore
 from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES

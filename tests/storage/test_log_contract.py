@@ -18,8 +18,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
-from replog.sim.disk import SimLogStore
-from replog.sim.log_disk import SimDisk
+from replog.sim.disk import SimDisk, SimLogStore
 from replog.storage.datadir.layout import DataDirectory, format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.log.journal import format

@@ -21,11 +21,10 @@ from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import SnapshotChunk
 from replog.storage.lmdb.read_only import pinned
-from replog.storage.state.beside import read_genesis, records_beside
 from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, verify_state
+from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, read_genesis, records_beside, verify_state
 from replog.storage.state.rows import DATA, RECORDS, is_sound, seal
 
 from .state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer

@@ -23,8 +23,8 @@ import pytest
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.storage.lmdb.environment import held_folder, put_in_place
-from replog.storage.state.beside import snapshot_beside
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import snapshot_beside
 
 from .state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 from .state_writer import Acknowledged, check
@@ -627,7 +627,7 @@ def test_a_killed_process_leaves_a_whole_flush(path: Path) -> None:
 READ_BESIDE = """
 import hashlib, sys
 from pathlib import Path
-from replog.storage.state.beside import snapshot_beside
+from replog.storage.state.read_only import snapshot_beside
 with snapshot_beside(Path(sys.argv[1])) as found:
     print("held", flush=True)
     sys.stdin.readline()

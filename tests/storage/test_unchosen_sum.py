@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.paxos.ballot import Slot
-from replog.storage.log.unchosen_sum import UnchosenSum
+from replog.storage.log.lmdb_store import UnchosenSum
 
 slots = st.integers(1, 8).map(Slot)
 checksums = st.integers(0, 2**32 - 1)

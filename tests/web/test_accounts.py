@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shop_sm.commands import SignUp
-from shop_sm.model.spelling import one_name
+from shop_sm.model.validation import one_name
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 from tests.shop.shop_under_test import ShopUnderTest
 

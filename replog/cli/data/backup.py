@@ -111,7 +111,7 @@ def verify(
     state_machine
         Ask this state machine as well whether anything is as it must never be.
     """
-    from replog.backup.checking import check_backup
+    from replog.backup.restore import check_backup
 
     if path.is_dir():
         path = _in_folder(path)[0].path

@@ -16,10 +16,10 @@ from cyclopts import Parameter
 
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.tracebacks import TracebackReader
+from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber
 from replog.cli_kit.printing import note, print_json, print_line, print_text, stdout_console, typed
-from replog.cli_kit.shown import shown
 from replog.errors import ConfigError, ReplogError
 from replog.net.tls.credentials import FOLDER_VARIABLE
 from replog.wire.addresses import PORT_MAX

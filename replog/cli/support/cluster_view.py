@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from replog.cli_kit.shown import shown
+from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
 from replog.client.admin.quorum_analysis import hearers
 from replog.wire.status import format_moment, format_span

@@ -9,8 +9,8 @@ import os
 import sys
 from typing import TYPE_CHECKING
 
+from replog.cli_kit.console import shown
 from replog.cli_kit.printing import note, print_text
-from replog.cli_kit.shown import shown
 from replog.errors import ConfigError
 
 if TYPE_CHECKING:

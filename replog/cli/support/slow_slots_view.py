@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import new_table, note, print_json, print_table, stdout_console
-from replog.cli_kit.shown import shown
 from replog.client.admin.status_poll import Sight, look
 from replog.errors import Unavailable
 

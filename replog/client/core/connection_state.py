@@ -14,9 +14,9 @@ from replog.net.link import HANGS, Flow
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
 
-from .backoff import Backoff
 from .endpoints import Endpoints
 from .keepalive import Patience, Silence, Verdict
+from .retry import Backoff
 
 _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
 """Why a node answers no read at all."""

@@ -38,9 +38,8 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 
-from .backoff import Backoff
 from .queues import Place
-from .retry import Retry
+from .retry import Backoff, Retry
 from .session_identity import COMMAND_ENVELOPE_BYTES
 
 _ALL: Final = (2**63, 0)

@@ -13,6 +13,10 @@ that link.
 Rules protected: what rests on a write leaves after it (P1, PITFALLS 5, 6); slots are applied in order, once (P7).
 
 Never: read a clock but to bound a turn; touch a socket, a thread or a file; do a turn inside a turn.
+
+What a node does about the core's notices, beside logging them.
+
+Never: be needed for safety.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from typing import Any
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import Restored
-from replog.errors import Damaged
+from replog.errors import Damaged, MemberRemoved, StateDiverged
 from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import Kept
 from replog.node.clients.registry import Clients
@@ -61,20 +65,68 @@ from replog.node.interface.ports import Ports
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.effects import Effects, NoticeKind, Refusal
+from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
 from replog.paxos.messages import AcceptedSlot, SnapshotChunk
 from replog.paxos.replica import Replica
 from replog.storage.state.interface import StateStore
+from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import Applying
 from .client_dispatch import Serving
 from .identity_check import IdentityCheck
-from .notices import on_notice
-from .peer_handler import Following
+from .peer_handler import Following, SilentLinks
 from .peer_sender import Sending
-from .silence import SilentLinks
 from .stage_latency import SlotTimes
+
+_WARNINGS = frozenset(
+    {
+        NoticeKind.STEPPED_DOWN,
+        NoticeKind.ABSTAINED,
+        NoticeKind.DISK_STALLED,
+        NoticeKind.APPLYING_STALLED,
+        NoticeKind.STATE_DIVERGED,
+        NoticeKind.STATE_CONTRADICTED,
+        NoticeKind.CLOCK_ASTRAY,
+        NoticeKind.LOG_TIME_AHEAD,
+    }
+)
+
+
+def on_notice(notice: Notice, log: EventLog, clients: Clients, silent_links: SilentLinks, following: Following) -> None:
+    """Log it; clients are told what concerns them; a silent peer is a person's business only if its link is dead.
+
+    Raises ``StateDiverged`` and ``MemberRemoved``: this node must not go on, or need not.
+    """
+    if notice.kind is NoticeKind.PEER_SILENT:
+        silent_links.on_silence(**notice.facts)
+        return
+    (log.warning if notice.kind in _WARNINGS else log.info)(notice.kind.value, **notice.facts)
+    match notice.kind:
+        case NoticeKind.STEPPED_DOWN:
+            clients.ask_to_repeat()
+            clients.reads.refuse_waiting()
+        case NoticeKind.BECAME_LEADER | NoticeKind.LEADER_CHANGED | NoticeKind.LEADER_LOST:
+            clients.on_leader_changed()
+        case NoticeKind.MEMBERSHIP_CHANGED:
+            following.on_changed()
+            told = MembersChanged(following.reach.version, following.reach.told)
+            for link in clients.links:
+                clients.say(link, told)  # whoever has stayed here since before could find none of the newcomers
+        case NoticeKind.REMOVED:
+            raise MemberRemoved(
+                f"this node is no member of its cluster since version {notice.facts['version']} of the members, which "
+                "go on without it."
+            )
+        case NoticeKind.STATE_DIVERGED:
+            raise StateDiverged(
+                f"this replica's state differs from the others' at slot {notice.facts['slot']} (digest "
+                f"{notice.facts['digest']}, theirs {notice.facts['other']}): the state machine is not "
+                "deterministic; or its code, a library of it, Python or a setting of [sessions] differs between "
+                "the nodes; or a command took more memory than every node has; or this node's stored state is "
+                "damaged; or disks were set back, by snapshots that somebody put back."
+            )
+
 
 APPLY_BYTES = 2**20
 

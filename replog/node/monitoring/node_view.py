@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from replog.apply.applier import Applier
-from replog.node.event_memory import EventMemory
+from replog.node.event_log import EventMemory
 from replog.node.runtime.link_handler import Doors
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId

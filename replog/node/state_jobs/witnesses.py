@@ -18,8 +18,8 @@ from replog.paxos.messages import SnapshotChunk
 from replog.paxos.replica import Replica
 from replog.paxos.values import encode_value
 from replog.storage.log.interface import LogStore
-from replog.storage.state.beside import records_beside
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
+from replog.storage.state.read_only import records_beside
 
 REASON: Final = "this node is a witness: it keeps the log and no state"
 

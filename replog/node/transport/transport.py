@@ -4,6 +4,15 @@ It knows hellos and frames, not what a message means. There is one TCP connectio
 dials says ``reach``. A link that brings anything unexpected is dropped and counted, logged now and then, and nothing
 else happens. How many links there may be says ``places``, how much is kept for them ``net.memory_budget``. Whether a link
 that brings nothing is dead, the driver judges (``silence``); the kernel, which takes its time, is the second line.
+
+Who has connected: all of them at once, as trio would take one in a round of the event loop.
+
+In a round there is a step of somebody's handshake. So whoever sends hellos faster than that would fill the queue of the
+system, which knows no hosts, and keep out everybody else with it.
+
+Never: keep a socket open that nobody is told of.
+
+Frames that take longer than a moment to come: how long they may, and who hears of it meanwhile.
 """
 
 from __future__ import annotations
@@ -12,7 +21,7 @@ import math
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 import attrs
 import trio
@@ -43,12 +52,64 @@ from replog.wire.codec import (
 )
 from replog.wire.principal import ANONYMOUS, Principal
 
-from .accepting import accepted
 from .authentication import Trust
 from .connection_limits import Places, take_places
 from .dialer import Dialling
 from .link_log import LinkNotes
-from .long_frames import rest_of_frame, to_nobody
+
+AT_ONCE_MAX: Final = 32
+"""A round has other things to do."""
+
+
+async def accepted(listener: trio.SocketListener) -> list[socket.socket]:
+    """At least one plain, non-blocking socket. Raises ``OSError``."""
+    found = [_socket_of(await listener.accept())]
+    port = socket.socket(fileno=listener.socket.fileno())  # borrowed for a moment
+    try:
+        while len(found) < AT_ONCE_MAX:
+            found.append(port.accept()[0])
+            found[-1].setblocking(False)
+    except OSError:
+        pass  # nobody else, or no descriptor is left: the next call says which
+    finally:
+        port.detach()
+    return found
+
+
+def _socket_of(stream: trio.SocketStream) -> socket.socket:
+    """The plain socket under a trio stream; the stream is not used any more."""
+    plain = socket.socket(fileno=stream.socket.detach())
+    plain.setblocking(False)
+    return plain
+
+
+_TOLD_EACH_S = 0.05
+"""Of a frame that takes less nobody hears before it is whole."""
+
+
+def to_nobody() -> None:
+    """A client is not missed."""
+
+
+async def rest_of_frame(link: Link, patience_s: float, on_arriving: Callable[[], None]) -> Sequence[tuple[Kind, bytes]]:
+    """A link may be silent for long between two frames, but not within one. Raises ``trio.TooSlowError``.
+
+    Parameters
+    ----------
+    patience_s: by then something more has to come. How long a whole one takes is not limited: it may be many commands,
+        and would come again over the same slow way, for ever; what is kept of it has its budget.
+    on_arriving: called now and then while parts of it come.
+    """
+    told_at_s = trio.current_time()
+    while True:
+        with trio.fail_after(patience_s):
+            frames = await link.receive_some()
+        if frames:
+            return frames
+        if trio.current_time() >= told_at_s + _TOLD_EACH_S:
+            told_at_s = trio.current_time()
+            on_arriving()
+
 
 log = Logger(__name__)
 

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 
 from replog.paxos.ballot import BEFORE_LOG
 from replog.paxos.effects import ReadSlots
-from replog.paxos.messages import AcceptedSlot, BelowFloor, Learn, LearnRequest
+from replog.paxos.messages import AcceptedSlot, BelowFloor, Learn, LearnRequest, split_by_size
 from replog.paxos.options import PaxosOptions
-from replog.paxos.pieces import split_by_size
 from replog.paxos.shared.local_state import Standing
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer

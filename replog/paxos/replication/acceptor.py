@@ -11,9 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, floor_of_era
-from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Nack, Prepare, Promise
+from replog.paxos.messages import (
+    Accept,
+    Accepted,
+    AcceptedSlot,
+    Confirm,
+    Confirmed,
+    Nack,
+    Prepare,
+    Promise,
+    split_by_size,
+)
 from replog.paxos.options import PaxosOptions
-from replog.paxos.pieces import split_by_size
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.shared.local_state import Standing
 from replog.paxos.shared.outbox import Outbox, Size

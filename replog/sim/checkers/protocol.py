@@ -2,6 +2,8 @@
 
 Each check is a method that is told one fact; a violation is remembered as (checker, sentence) and ends the seed. What
 can only be judged against the whole log is judged at the end, by ``replay`` in history.py.
+
+Whose word a linearizable read is answered on: others have to say after it came that its node still leads.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from typing import Any, NamedTuple
 from crc32c import crc32c
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot, node_name
-from replog.paxos.effects import LogWrite
+from replog.paxos.effects import LogWrite, ReadReady
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
 from replog.paxos.shared.outbox import Size
@@ -22,10 +24,34 @@ from replog.paxos.values import NO_OP, decode_membership, stamp_of
 from replog.sim.disk import SimLogStore
 
 from .membership import MembershipChecker
-from .read_checks import ReadChecker
 from .violations import Violation as Violation
 from .violations import ViolationFound as ViolationFound
 from .violations import violation
+
+
+class ReadChecker:
+    """What nodes have asked of others before each read came, and when it was answered."""
+
+    def __init__(self) -> None:
+        self._asked: dict[NodeId, Confirm] = {}
+        """By each node, last."""
+        self._asked_before: dict[tuple[NodeId, int], Confirm | None] = {}
+
+    def on_asked(self, node: NodeId, message: Confirm) -> None:
+        """A node asks whether it still leads; a question that is sent again is the same."""
+        self._asked[node] = message
+
+    def on_read(self, node: NodeId, read_id: int) -> None:
+        """A read comes to a node."""
+        self._asked_before[node, read_id] = self._asked.get(node)
+
+    def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
+        """Reads may be answered; a lone voter asks nobody."""
+        asked = self._asked.get(node)
+        before = [self._asked_before.pop((node, read_id)) for read_id in ready.read_ids]
+        if len(membership.voters) > 1 and asked in before:
+            raise violation("linearizable read", f"{node_name(node)} answers a read on {asked}, sent before it came")
+
 
 MESSAGES_PER_S, MESSAGES_BURST = 2_000, 1_500
 """What a node of five may send, at the load of the simulated clients; the burst is what a hanging disk held back."""

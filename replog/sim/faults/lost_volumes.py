@@ -7,8 +7,8 @@ from typing import Final
 
 from replog.node.driver.identity_check import UNREACHABLE_WAIT_S
 from replog.paxos.ballot import node_name
+from replog.sim.disk import SimDisk
 from replog.sim.host.host import REFORMATTED_INCARNATION, Host
-from replog.sim.log_disk import SimDisk
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .disk import DiskFaults

@@ -10,7 +10,7 @@ import attrs
 from replog.apply.sessions import SessionOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.options import PaxosOptions
-from replog.sim.log_disk import JOURNAL_BYTES_SMALL
+from replog.sim.disk import JOURNAL_BYTES_SMALL
 
 
 @attrs.define(kw_only=True)

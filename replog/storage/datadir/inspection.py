@@ -24,10 +24,9 @@ from replog.storage.log.interface import Identity
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.log.records import Position
-from replog.storage.state.beside import read_genesis
 from replog.storage.state.errors import NOT_FROM_LOG
 from replog.storage.state.read_only import StateReport as StateReport
-from replog.storage.state.read_only import look_at_state, verify_state
+from replog.storage.state.read_only import look_at_state, read_genesis, verify_state
 
 from .genesis import noted_genesis
 from .layout import (

@@ -12,11 +12,19 @@ After one failed transaction nothing is written any more: its outcome is unknown
 it could not write, so a second attempt would succeed and prove nothing.
 
 Never: retry a failed sync.
+
+The checksums of the acceptances above ``chosen_through``, and their sum.
+
+The sum is written with every transaction, so that a record that vanished from above ``chosen_through``, or an older one
+that came back whole, is noticed (P10). Slots come in ascending runs and leave from the lowest on, so runs are what is
+kept: a run that comes or goes costs one addition, and only a slot accepted again is looked at by itself.
 """
 
 from __future__ import annotations
 
 import threading
+from bisect import bisect_right
+from collections import deque
 from pathlib import Path
 from typing import Final
 
@@ -50,8 +58,47 @@ from .records import (
 )
 from .scan import Judged, LogScan, damaged_slots, read_slots
 from .space import MIB, LogLimits, LogSpace
-from .unchosen_sum import UnchosenSum
 from .write_batch import Change, Joined, join_writes
+
+
+class UnchosenSum:
+    """How many acceptances stand above ``chosen_through``, and the sum of their checksums."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sum = 0
+        self._runs: deque[tuple[list[Slot], list[int]]] = deque()
+
+    def store(self, slots: list[Slot], checksums: list[int]) -> None:
+        """These slots, ascending, have these checksums from now on."""
+        if not slots:
+            return
+        if self._runs and slots[0] <= self._runs[-1][0][-1]:
+            slots, checksums = self._joined_with(slots, checksums)
+        self._runs.append((slots, checksums))
+        self.count += len(slots)
+        self.sum += sum(checksums)
+
+    def release(self, through: Slot) -> None:
+        """Slots up to ``through`` are chosen: they leave."""
+        while self._runs and self._runs[0][0][0] <= through:
+            slots, checksums = self._runs.popleft()
+            leaving = bisect_right(slots, through)
+            self.count -= leaving
+            self.sum -= sum(checksums[:leaving])
+            if leaving < len(slots):
+                self._runs.appendleft((slots[leaving:], checksums[leaving:]))
+
+    def _joined_with(self, slots: list[Slot], checksums: list[int]) -> tuple[list[Slot], list[int]]:
+        """All of them as one run, with what comes now written over it; nothing is left here meanwhile."""
+        newest: dict[Slot, int] = {}
+        for run in (*self._runs, (slots, checksums)):
+            newest.update(zip(*run, strict=True))
+        self._runs.clear()
+        self.count = self.sum = 0
+        joined = sorted(newest)
+        return joined, [newest[slot] for slot in joined]
+
 
 _DROP_SLOTS_MAX: Final = 1024
 _FREE_BYTES_ENOUGH: Final = 16 * MIB

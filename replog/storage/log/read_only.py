@@ -29,8 +29,8 @@ from .environment import LOG_LAYOUT, NEVER_FRESH
 from .interface import Identity
 from .journal.file import name_of
 from .journal.format import decode_body
-from .journal.overlay import Overlay
 from .journal.recovery import judge_journal
+from .journal.store import Overlay
 from .records import (
     IDENTITY_KEY,
     MEMBERSHIP_KEY,

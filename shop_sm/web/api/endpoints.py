@@ -311,13 +311,13 @@ async def list_events(call: Call, asked: schemas.EventsAsked) -> Reply:
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
-        "POST", "/api/orders", place_order, schemas.PlacedOrder, Who.CUSTOMER, schemas.NewOrder, status=201, is_once=True
+        "POST", "/api/orders", place_order, schemas.PlacedOrder, Who.CUSTOMER, schemas.NewOrder, status=201, is_once=True,
     ),
     Operation("GET", "/api/orders", list_orders, schemas.Orders, Who.CUSTOMER, query=schemas.OrdersAsked),
     Operation("GET", "/api/orders/{order}", show_order, schemas.Order, Who.CUSTOMER),
     Operation("POST", "/api/orders/{order}/payment", pay_order, schemas.Standing, Who.CUSTOMER, schemas.NewPayment),
     Operation(
-        "POST", "/api/orders/{order}/cancellation", cancel_order, schemas.Standing, Who.CUSTOMER, schemas.NewCancellation
+        "POST", "/api/orders/{order}/cancellation", cancel_order, schemas.Standing, Who.CUSTOMER, schemas.NewCancellation,
     ),
     Operation("POST", "/api/orders/{order}/shipment", ship_order, schemas.Standing, Who.MERCHANT, query=schemas.Parcel),
     Operation("POST", "/api/orders/{order}/delivery", deliver_order, schemas.Standing, Who.MERCHANT),
@@ -326,7 +326,7 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation("GET", "/api/products/{sku}", show_product, schemas.Product),
     Operation("PUT", "/api/products/{sku}", put_product, schemas.Product, Who.MERCHANT, schemas.NewProduct),
     Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Who.MERCHANT),
-    Operation("POST", "/api/products/{sku}/adjustments", adjust_stock, schemas.Stock, Who.MERCHANT, schemas.NewAdjustment),
+    Operation("POST", "/api/products/{sku}/adjustments", adjust_stock, schemas.Stock, Who.MERCHANT, schemas.NewAdjustment,),
     Operation(
         "GET",
         "/api/products/{sku}/adjustments",

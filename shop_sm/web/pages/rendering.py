@@ -27,8 +27,7 @@ from shop_sm.commands import SingleCommand, Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
 from shop_sm.model.money import format_amount, format_money, format_percent
 from shop_sm.model.refunds_due import refund_command
-from shop_sm.model.spelling import one_name
-from shop_sm.model.validation import is_identifier, short
+from shop_sm.model.validation import is_identifier, one_name, short
 from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, UnknownSku
 from shop_sm.web.api.dispatch import TOLD, Service, Who, parse_fields, problem_of, read_body

@@ -22,7 +22,7 @@ from itsdangerous import BadData, URLSafeTimedSerializer
 from shop_sm.answers import LoginAnswer, NotFound
 from shop_sm.commands import ChangeLogin, SignUp
 from shop_sm.limits import NAME_BYTES_MAX
-from shop_sm.model.spelling import one_name, one_spelling
+from shop_sm.model.validation import one_name, one_spelling
 from shop_sm.queries import LoginQuery
 from shop_sm.results import NameTaken, Refusal
 from shop_sm.web.problems import Problem, refused

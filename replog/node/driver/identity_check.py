@@ -25,6 +25,7 @@ from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.shared.peers import GUESTS_MAX
 
+RETRY_INTERVAL_S: Final = 0.1
 UNREACHABLE_WAIT_S: Final = 3.0
 """How long a founder that accepts no connection is tried. A member that joined later dials within this time."""
 UNRESPONSIVE_WAIT_S: Final = 15.0

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
 
 import trio
 
 from replog.net.link import HANGS
 from replog.net.rpc import Answer, ask
-from replog.node.driver.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.driver.identity_check import RETRY_INTERVAL_S, UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
 from replog.node.transport.authentication import Trust
 from replog.paxos.ballot import NodeId, node_name
@@ -21,8 +20,6 @@ from replog.storage.log.interface import Identity
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
 from replog.wire.status import decode_status
-
-RETRY_INTERVAL_S: Final = 0.1
 
 
 class IdentityRequests:

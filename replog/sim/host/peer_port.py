@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from replog.node.driver.identity_check import RETRY_INTERVAL_S
 from replog.node.interface.address_book import Way
 from replog.node.interface.events import (
     IdentityAnswered,
@@ -25,7 +26,6 @@ from replog.node.interface.events import (
     Remembered,
 )
 from replog.node.interface.validation import Horizon
-from replog.node.runtime.identity_requests import RETRY_INTERVAL_S
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message

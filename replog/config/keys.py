@@ -9,8 +9,7 @@ import attrs
 
 from replog.apply.sessions import SessionOptions
 from replog.net.tls.credentials import TlsOptions
-from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig
-from replog.node.transport.transport import TransportOptions
+from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig, TransportOptions
 from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
 

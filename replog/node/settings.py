@@ -18,12 +18,41 @@ from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 
 from .interface.authorization import Role, rules_checked
-from .transport.transport import TransportOptions
 
 KIB: Final = 2**10
 MIB: Final = 2**20
 ENVELOPES_BYTES_MAX: Final = 64 * KIB
 """Around the values of one frame."""
+
+
+@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+class TransportOptions:
+    """Limits of the links of one node."""
+
+    connections_max: int = attrs.field(default=2_000, validator=ge(1))
+    """Clients served at once; fewer where the process has not so many descriptors. Peers, and commands that ask one
+    question, have places of their own."""
+    name_connections_max: int = attrs.field(default=0, validator=ge(0))
+    """Of them, from one name that is proved; 0: any number, until all places are taken and somebody has fewer."""
+    address_connections_max: int = attrs.field(default=0, validator=ge(0))
+    """The same from one address."""
+    greeting_timeout_s: float = attrs.field(default=3.0, validator=gt(0.0))
+    """A link that has not said who it is by then is dropped."""
+    frame_timeout_s: float = attrs.field(default=10.0, validator=gt(0.0))
+    """A frame that has begun must go on by then, or the link is dropped."""
+    unacknowledged_timeout_s: float = attrs.field(default=10.0, validator=ge(0.001))
+    """What a peer's machine has not acknowledged by then ends the link, where the system can do that."""
+    dial_timeout_s: float = attrs.field(default=1.0, validator=gt(0.0))
+    """So long a peer's addresses are tried, one attempt each quarter of a second; then its name is looked up again."""
+    redial_first_s: float = attrs.field(default=0.02, validator=gt(0.0))
+    """The pause before the first new try; each is twice as long as the one before. One that took longer itself is
+    followed by the next at once."""
+    redial_max_s: float = attrs.field(default=0.5, validator=gt(0.0))
+    """The longest they grow to."""
+    peer_payload_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
+    client_payload_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
+    peer_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
+    client_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
 
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)

@@ -20,7 +20,7 @@ from replog.config import NodeOptions, ReplicaConfig
 from replog.errors import MemberRemoved
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
 from replog.node.server import Node
-from replog.node.transport.transport import TransportOptions
+from replog.node.settings import TransportOptions
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from replog.node.interface.events import ClientMessages, Compacted
+from replog.node.interface.jobs import Asked, SendPiece
 from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, KeptSnapshots
-from replog.node.state_jobs.snapshot_requests import Asked, SendPiece
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import SendChunk
 from replog.paxos.messages import SnapshotChunk

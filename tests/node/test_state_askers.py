@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, Askers, SendPiece
+from replog.node.interface.jobs import SendPiece
+from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, Askers
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 

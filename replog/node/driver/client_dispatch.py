@@ -25,10 +25,10 @@ from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import ChangeMembers, ClientClosed, ClientMessages, ClientOpened
+from replog.node.interface.jobs import SendPiece
 from replog.node.interface.ports import ClientPort
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
-from replog.node.state_jobs.snapshot_requests import SendPiece
 from replog.node.state_jobs.witnesses import REASON
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import NoHandOver, Refusal

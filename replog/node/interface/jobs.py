@@ -6,14 +6,30 @@ Never: decide which comes next (``state_jobs`` does).
 from __future__ import annotations
 
 import attrs
+import msgspec
 
 from replog.errors import Damaged
-from replog.node.state_jobs.snapshot_requests import Asked
-from replog.paxos.ballot import NodeId
-from replog.paxos.effects import ReceivedChunk
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import ReceivedChunk, SendChunk
 from replog.storage.state.interface import StateSnapshot, StateStore
 
 from .client_link import ClientLink
+
+
+class SendPiece(msgspec.Struct, frozen=True, gc=False):
+    """As ``SendChunk``, to a client that saves the state."""
+
+    target: ClientLink
+    snapshot: bytes
+    position: int
+
+
+Asked = SendChunk | SendPiece
+
+
+def asker_name(target: NodeId | ClientLink) -> str:
+    """For people."""
+    return node_name(target) if isinstance(target, int) else target.peer_address
 
 
 @attrs.frozen

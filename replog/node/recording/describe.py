@@ -14,8 +14,15 @@ import msgspec
 
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import ClientMessages, PeerMessages
-from replog.node.interface.jobs import BeginInstall, Job, OpenSnapshot, PrepareInstall, ReadChunk, StoreChunk
-from replog.node.state_jobs.snapshot_requests import asker_name
+from replog.node.interface.jobs import (
+    BeginInstall,
+    Job,
+    OpenSnapshot,
+    PrepareInstall,
+    ReadChunk,
+    StoreChunk,
+    asker_name,
+)
 from replog.paxos.ballot import NodeId
 from replog.paxos.describe import describe_message
 from replog.paxos.effects import NoticeKind

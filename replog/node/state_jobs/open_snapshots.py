@@ -15,11 +15,10 @@ from typing import Final
 import attrs
 
 from replog.node.interface.client_link import ClientLink
+from replog.node.interface.jobs import Asked
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.replica import Replica
 from replog.storage.state.interface import StateSnapshot
-
-from .snapshot_requests import Asked
 
 SNAPSHOTS_MAX: Final = 8
 """One more takes the place of whichever was asked for least lately, of those that no node reads if there are any."""

@@ -24,6 +24,7 @@ from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.node.clients.registry import Clients
 from replog.node.event_log import EventLog
 from replog.node.interface.jobs import (
+    Asked,
     BeginInstall,
     Flush,
     Job,
@@ -32,6 +33,7 @@ from replog.node.interface.jobs import (
     ReadChunk,
     Scrub,
     StoreChunk,
+    asker_name,
 )
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, Slot
@@ -45,7 +47,7 @@ from replog.wire.client_messages import StatePiece
 
 from .log_retention import CatchingUp
 from .open_snapshots import KeptSnapshots
-from .snapshot_requests import SAVERS_MAX, Asked, Askers, asker_name
+from .snapshot_requests import SAVERS_MAX, Askers
 from .witnesses import floor_chunk
 
 

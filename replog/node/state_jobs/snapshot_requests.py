@@ -7,32 +7,15 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from replog.node.interface.client_link import ClientLink
-from replog.paxos.ballot import NodeId, node_name
+from replog.node.interface.jobs import Asked, SendPiece
+from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 
 SAVERS_MAX: Final = 4
 """Clients that wait at the same time; one more takes the place of whoever waits longest."""
 SAVER_ASKS_MAX: Final = 2
 """Pieces that a client may wait for: the next one is made while it takes one in. A node asks for one at a time."""
-
-
-class SendPiece(msgspec.Struct, frozen=True, gc=False):
-    """As ``SendChunk``, to a client that saves the state."""
-
-    target: ClientLink
-    snapshot: bytes
-    position: int
-
-
-Asked = SendChunk | SendPiece
-
-
-def asker_name(target: NodeId | ClientLink) -> str:
-    """For people."""
-    return node_name(target) if isinstance(target, int) else target.peer_address
 
 
 class Askers:

@@ -16,7 +16,7 @@ import anyio
 
 from replog.errors import ClusterReplaced, Compacted, Unavailable
 from replog.net.dial import Dial
-from replog.net.link import HANGS, Link, LinkClosed
+from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import (
     ClientMessage,
@@ -29,6 +29,7 @@ from replog.wire.client_messages import (
     RequestRefused,
 )
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
+from replog.wire.link_progress import HANGS
 
 from .core.endpoints import Endpoints
 from .core.keepalive import Patience, Silence, Verdict

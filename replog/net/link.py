@@ -22,7 +22,6 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
 
 import anyio
 import sniffio
@@ -31,6 +30,7 @@ import trio
 from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
+from replog.wire.link_progress import Flow
 from replog.wire.principal import ANONYMOUS
 
 from .memory_budget import Budget
@@ -40,8 +40,6 @@ from .tls.credentials import Credentials
 RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024
 WRITE_BUFFER_BYTES_MAX = 32 * 2**20
-HANGS: Final = "accepts connections but does not answer"
-"""What is said of a node whose system takes a link and whose process does nothing with it."""
 
 
 def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
@@ -73,21 +71,6 @@ class LinkClosed(Exception):
 
 class Untrusted(LinkClosed):
     """One end did not accept who the other one is, or TLS was hurt; says what to look at."""
-
-
-class Flow(NamedTuple):
-    """How far things have come over a link, in bytes.
-
-    Parameters
-    ----------
-    received: what has come from the other end, though it may be a part of something.
-    delivered: what the other end's machine has; whether anybody there reads it is not known.
-    waiting: what it does not have yet, be it here or on the way.
-    """
-
-    received: int
-    delivered: int = 0
-    waiting: int = 0
 
 
 class Link:

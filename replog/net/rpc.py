@@ -17,9 +17,10 @@ import attrs
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
 from replog.wire.codec import VISITOR_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
+from replog.wire.link_progress import HANGS
 
 from .dial import DIAL_TIMEOUT_S, STILL_LOOKING, connected_socket, greet, in_words, told_address
-from .link import HANGS, Link, LinkClosed, Untrusted
+from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES
 from .tls.credentials import Credentials, TlsChoice, credentials_of
 

@@ -9,7 +9,7 @@ import attrs
 from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
-from replog.net.link import HANGS
+from replog.wire.link_progress import HANGS
 
 from .clusters import down, up
 

@@ -8,7 +8,7 @@ import pytest
 
 from replog.client.core.keepalive import SLOWEST_TIMES, Patience, Silence, Verdict
 from replog.client.options import ClientOptions
-from replog.net.link import Flow
+from replog.wire.link_progress import Flow
 
 OPTIONS = ClientOptions()
 STEP_S = OPTIONS.watch_interval_s

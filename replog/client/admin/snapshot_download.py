@@ -12,10 +12,11 @@ import anyio
 
 from replog.errors import NotAllowed, Refused, Unavailable
 from replog.net.dial import dial, in_words
-from replog.net.link import HANGS, Link, LinkClosed
+from replog.net.link import Link, LinkClosed
 from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import NOT_ALLOWED, FetchState, RequestRefused, StatePiece
 from replog.wire.codec import VISITOR_NAME, FrameError, Kind, decode_payload, encode_frame
+from replog.wire.link_progress import HANGS
 
 _ASK_AGAIN_S = 1.0
 """A node that lacked something for a piece has forgotten that it was asked."""

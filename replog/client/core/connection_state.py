@@ -10,9 +10,9 @@ import enum
 import random as random_module
 
 from replog.client.options import ClientOptions
-from replog.net.link import HANGS, Flow
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
+from replog.wire.link_progress import HANGS, Flow
 
 from .endpoints import Endpoints
 from .keepalive import Patience, Silence, Verdict

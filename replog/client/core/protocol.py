@@ -18,7 +18,6 @@ import msgspec
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
-from replog.net.link import Flow
 from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ClientMessage,
@@ -36,6 +35,7 @@ from replog.wire.client_messages import (
     Status,
     TransferAnswer,
 )
+from replog.wire.link_progress import Flow
 
 from .connection_state import Connection
 from .endpoints import Endpoints

@@ -10,7 +10,6 @@ from contextlib import suppress
 
 import trio
 
-from replog.net.link import HANGS
 from replog.net.rpc import Answer, ask
 from replog.node.driver.identity_check import RETRY_INTERVAL_S, UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
@@ -19,6 +18,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
+from replog.wire.link_progress import HANGS
 from replog.wire.status import decode_status
 
 

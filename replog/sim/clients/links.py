@@ -14,11 +14,11 @@ from typing import Any, Protocol
 
 import attrs
 
-from replog.net.link import Flow
 from replog.paxos.ballot import NodeId
 from replog.sim.host.host import Host
 from replog.sim.scheduler import World
 from replog.wire.client_messages import ClientMessage, NodeMessage
+from replog.wire.link_progress import Flow
 
 STALL_S_MAX = 1.0
 LATE_WORD_S_MAX = 0.4

@@ -31,7 +31,7 @@ from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
 from .net.resolver import why_unknown
 from .net.tls.credentials import Credentials
 from .node.event_log import SteadyLog
-from .node.monitoring.admin_source import Shown
+from .node.monitoring.admin_source import AdminSource
 from .node.recording.recorder import Recorder
 from .node.server import Node, unwrapped
 from .node.settings import ReplicaConfig
@@ -113,7 +113,7 @@ async def _admin_listener(node: Node) -> AsyncIterator[None]:
         node.admin_address = at
 
     trust = node.transport.trust
-    shown = Shown(node, partial(_ask_all, trust), partial(_ask_history, trust))
+    shown = AdminSource(node, partial(_ask_all, trust), partial(_ask_history, trust))
     routes = Routes(shown, is_local=is_name_of_this_machine(host))
     listener = AdminListener(routes, node.log)
     own(listener)

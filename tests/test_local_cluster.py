@@ -12,7 +12,7 @@ import trio
 
 import replog
 from replog.errors import ConfigError, Unavailable
-from replog.local_cluster.cleanup import Duties
+from replog.local_cluster.cleanup import CleanupStack
 from replog.local_cluster.workdir import toml
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
@@ -79,7 +79,7 @@ def test_what_a_killed_program_left_is_deleted_by_the_next(tmp_path: Path, monke
     for name in ("temporary-left", "temporary-used", "mine"):
         os.utime(made[name], (0.0, 0.0))
     (tmp_path / "replog-temporary-link").symlink_to(made["mine"])
-    duties = Duties()
+    duties = CleanupStack()
     folder = duties.temporary_folder()
     lock.release()
     kept = {"replog-temporary-used", "replog-temporary-new", "replog-mine", "replog-temporary-link"}

@@ -87,7 +87,7 @@ class Reply:
         return [("Content-Type", self.kind), ("Content-Length", str(len(self.body))), *HEADERS, *self.more]
 
 
-class Kept:
+class CachedResponse:
     """An answer that costs others something: asked for once, whoever waits for it, and kept for a moment."""
 
     def __init__(self, ask: Callable[[], Awaitable[bytes]]) -> None:
@@ -119,7 +119,7 @@ class Routes:
     def __init__(self, source: Source, *, is_local: bool) -> None:
         self._source = source
         self._is_local = is_local
-        self._status, self._history = Kept(source.status), Kept(source.history)
+        self._status, self._history = CachedResponse(source.status), CachedResponse(source.history)
 
     def find(self, request: h11.Request) -> Reply | Awaitable[Reply]:
         """The answer, or what makes it."""

@@ -53,7 +53,7 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .session_handler import SessionDoor
+from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .state_access import Reader, StagedState
 from .submissions import Commands, MalformedSubmission, SessionSettings, decode_submission
@@ -120,7 +120,7 @@ class Applier:
         """A witness keeps no state: it follows changes of members, and passes over the rest."""
         options = options or SessionOptions()
         self._sessions = Sessions(read_settings(store, options).over(options), _stored_sessions(store))
-        self._door = SessionDoor(self._sessions, SessionSettings.of(options), self.restored, store)
+        self._door = SessionHandler(self._sessions, SessionSettings.of(options), self.restored, store)
         self._loop = CommandLoop(machine, store, StagedState(store), self._digest, self._sessions, tracebacks)
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False

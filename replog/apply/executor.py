@@ -37,7 +37,7 @@ from .limits import (
     SLOT_WRITES_BYTES_MAX,
 )
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from .sessions import Kept, Session, Sessions
+from .sessions import CachedReplies, Session, Sessions
 from .state_access import StagedState
 from .tracebacks import Trace, TracebackLog, capture
 
@@ -266,7 +266,7 @@ class CommandLoop:
             return
         run.replies, run.failed, run.weight = [], [], 0
         slot, offset, first_sequence, count = run.slot, run.offset, session.last_sequence + 1, len(replies)
-        session.keep(Kept(first_sequence, slot, offset, replies, failed, weight))
+        session.keep(CachedReplies(first_sequence, slot, offset, replies, failed, weight))
         message = Replies(session.number, first_sequence, slot, offset, replies, failed)
         run.outcomes.append((session.key, message, weight))
         self._digest.tell_replies(message)

@@ -22,7 +22,7 @@ from .sessions import Session, Sessions
 from .submissions import CloseSession, Commands, OpenSession, SessionSettings
 
 
-class SessionDoor:
+class SessionHandler:
     """The door of one Applier's sessions.
 
     Parameters

@@ -42,7 +42,7 @@ class SessionOptions:
     """Digests are compared between replicas at multiples of this."""
 
 
-class Kept(msgspec.Struct, array_like=True, gc=False):
+class CachedReplies(msgspec.Struct, array_like=True, gc=False):
     """Replies of one slot, or a piece of them, that the client has not acknowledged; the same on every replica but for
     the texts of those that failed."""
 
@@ -70,7 +70,7 @@ class _Record(msgspec.Struct, array_like=True):
     last_slot: Slot
     last_rank: int
     last_time_ms: int
-    kept: list[Kept]
+    kept: list[CachedReplies]
 
 
 class Session:
@@ -96,7 +96,7 @@ class Session:
         self.last_slot = BEFORE_LOG
         self.last_rank = 0
         self.last_time_ms = 0
-        self.kept: list[Kept] = []
+        self.kept: list[CachedReplies] = []
         """Ascending and without gaps."""
         self.kept_count = 0
         self.kept_bytes = 0
@@ -107,7 +107,7 @@ class Session:
         """How many more commands may be run before the client has acknowledged some."""
         return replies_kept_max - self.kept_count if self.kept_bytes < REPLIES_KEPT_BYTES_MAX else 0
 
-    def keep(self, kept: Kept) -> None:
+    def keep(self, kept: CachedReplies) -> None:
         """Remember replies until the client acknowledges them."""
         count = len(kept.replies)
         self.kept.append(kept)
@@ -139,7 +139,7 @@ class Session:
             yield _part(kept, self.number, first, min(kept.last_sequence, last_sequence)), kept.weight_bytes
 
 
-def _part(kept: Kept, session: int, first: int, last: int) -> Replies:
+def _part(kept: CachedReplies, session: int, first: int, last: int) -> Replies:
     """Those from ``first`` to ``last``, as they were told."""
     start, stop = first - kept.first_sequence, last - kept.first_sequence + 1
     failed = kept.failed[bisect_left(kept.failed, start) : bisect_left(kept.failed, stop)]

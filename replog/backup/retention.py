@@ -28,7 +28,7 @@ _PERIODS: Final[dict[str, Callable[[datetime], object]]] = {
 
 
 @attrs.frozen(order=True)
-class Shelved:
+class StoredBackup:
     """One backup in a folder. The newest of a cluster is the one whose state goes furthest: the machine that made one
     may have had another date.
 
@@ -73,18 +73,18 @@ def place_of(target: Path, made_at_ms: int, slot: int) -> Path:
     return target / f"{datetime.fromtimestamp(made_at_ms / 1000, UTC).strftime(_TIME)}-slot-{slot}{_SUFFIX}"
 
 
-def shelved(folder: Path) -> list[Shelved]:
+def shelved(folder: Path) -> list[StoredBackup]:
     """The backups in ``folder``, the newest first; other files are nobody's business. Raises ``OSError``."""
     return sorted((_shelved(path) for path in folder.iterdir() if path.suffix == _SUFFIX), reverse=True)
 
 
-def _shelved(path: Path) -> Shelved:
+def _shelved(path: Path) -> StoredBackup:
     made, facts = _made(path.name), _facts_of(path)
     is_named = made is None
     made = made or datetime.fromtimestamp(facts.made_at_ms // 1000 if facts else 0, UTC)
     if facts is None:
-        return Shelved(int(made.timestamp() * 1000), 0, made, path, is_named=is_named)
-    return Shelved(facts.log_time_ms, facts.slot, made, path, facts.cluster_id, is_named)
+        return StoredBackup(int(made.timestamp() * 1000), 0, made, path, is_named=is_named)
+    return StoredBackup(facts.log_time_ms, facts.slot, made, path, facts.cluster_id, is_named)
 
 
 def _made(name: str) -> datetime | None:
@@ -119,14 +119,14 @@ def parse_keep(text: str) -> dict[str, int]:
     return keep
 
 
-def surplus(backups: Iterable[Shelved], keep: dict[str, int]) -> tuple[list[Shelved], list[Shelved]]:
+def surplus(backups: Iterable[StoredBackup], keep: dict[str, int]) -> tuple[list[StoredBackup], list[StoredBackup]]:
     """Those that may go, and those that are damaged: these count for nothing, and stay. So do those with a name.
 
     Of each period that has any the newest one stays, and the newest of all does in any case; of each cluster. What
     would stay is read as a whole, once, before another one goes for it. Raises ``OSError``.
     """
     is_whole = cache(_is_whole)
-    gone: list[Shelved] = []
+    gone: list[StoredBackup] = []
     backups = [backup for backup in backups if not backup.is_named]
     damaged = [backup for backup in backups if not backup.cluster_id]
     for cluster_id in sorted({backup.cluster_id for backup in backups} - {""}):
@@ -140,10 +140,10 @@ def surplus(backups: Iterable[Shelved], keep: dict[str, int]) -> tuple[list[Shel
     return gone, damaged
 
 
-def _kept(ordered: Sequence[Shelved], keep: dict[str, int]) -> set[Shelved]:
+def _kept(ordered: Sequence[StoredBackup], keep: dict[str, int]) -> set[StoredBackup]:
     kept = set(ordered[:1])
     for unit, count in keep.items():
-        newest: dict[object, Shelved] = {}
+        newest: dict[object, StoredBackup] = {}
         for backup in ordered:
             newest.setdefault(_PERIODS[unit](backup.made), backup)
         kept.update(list(newest.values())[:count])

@@ -20,7 +20,7 @@ import attrs
 
 from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
-from replog.paxos.disaster_recovery import Judgement, Remains, has_quorum, judge
+from replog.paxos.disaster_recovery import Judgement, SurvivingLog, has_quorum, judge
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
@@ -52,7 +52,7 @@ class Remnant:
     path: Path
     identity: Identity
     membership: Membership
-    remains: Remains
+    remains: SurvivingLog
     state_through: Slot | None
     problem: str
     genesis: bytes
@@ -175,7 +175,7 @@ def _look(path: Path, tell: Tell) -> Remnant:
         path=path,
         identity=identity,
         membership=membership,
-        remains=Remains(
+        remains=SurvivingLog(
             node=identity.node,
             is_trusted=not distrust,
             chosen_through=max(chosen_through, state_through or BEFORE_LOG),

@@ -38,9 +38,9 @@ from .call import Receipt
 from .core.endpoints import Endpoints
 from .core.reads import Answer, Question, Read
 from .core.retry import Backoff
-from .dialer import Dialler
+from .dialer import Dialer
 from .follow import FollowedLog, Follower
-from .io_loop import Traffic
+from .io_loop import IoLoop
 from .members import MemberCalls
 from .options import ClientOptions
 from .waiters import Loop, ParkedCall, current_loop
@@ -71,7 +71,7 @@ class Client(MemberCalls):
         self._options = options or ClientOptions()
         self._random = random_module.Random()
         self._endpoints = Endpoints(endpoints, self._options, self._random)
-        self._dial: Dial = Dialler(
+        self._dial: Dial = Dialer(
             self._endpoints,
             self._options.dial_timeout_s,
             partial(dial, name=name_checked(name), credentials=credentials_of(tls)),
@@ -83,7 +83,7 @@ class Client(MemberCalls):
         """Why nothing can be asked of it; None while it runs."""
         self._failure: BaseException | None = None
         """What went wrong inside, which is a mistake of ours."""
-        self._traffic: Traffic
+        self._traffic: IoLoop
         self._loop: Loop
 
     # --- what callers do ---
@@ -319,7 +319,7 @@ class Client(MemberCalls):
 
     def _enter(self) -> Loop:
         self._loop = current_loop()
-        self._traffic = Traffic(self._endpoints, self._options, self._dial, self._loop, self._random)
+        self._traffic = IoLoop(self._endpoints, self._options, self._dial, self._loop, self._random)
         self._traffic.on_replaced = self._on_replaced
         self._refusal = None
         _running.add(self)

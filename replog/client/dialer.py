@@ -28,7 +28,7 @@ class TimedDial(Protocol):
     async def __call__(self, address: str, cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]: ...
 
 
-class Dialler:
+class Dialer:
     """Dials for one client; called as ``wire.dialing.Dial`` says.
 
     Raises ``ClusterReplaced`` once the same other cluster answers at every address: one node alone may be mistaken.

@@ -44,7 +44,7 @@ CREDIT_SLOTS = 256
 _TELL_AGAIN_S = 60.0
 
 
-class Useless(Exception):
+class NodeUnresponsive(Exception):
     """The node answers nothing, or may be cut off from the others."""
 
 
@@ -109,7 +109,7 @@ class Follower:
                         yield entry
             except _Dropped as gone:
                 self._on_compacted(address, gone)
-            except (LinkClosed, FrameError, Useless) as error:
+            except (LinkClosed, FrameError, NodeUnresponsive) as error:
                 if not self.is_closed:
                     self._endpoints.note_failure(address, error, anyio.current_time())
             finally:
@@ -187,7 +187,7 @@ class Follower:
                     if isinstance(message, RequestRefused):
                         raise refused(message)
                     if isinstance(message, NotLeader):
-                        raise Useless("knows no leader")
+                        raise NodeUnresponsive("knows no leader")
                     if isinstance(message, MembersChanged):
                         self._endpoints.learn((address for _, address in message.members), message.version)
                     if not isinstance(message, Entries):
@@ -218,7 +218,7 @@ class Follower:
     async def _receive(self, link: Link, address: str, silence: Silence) -> Sequence[tuple[Kind, bytes]]:
         """The next frames. A log that does not grow is silent for long, so the node is asked whether it lives.
 
-        Raises ``Useless`` if it does not.
+        Raises ``NodeUnresponsive`` if it does not.
         """
         while True:
             with anyio.move_on_after(self._options.ping_after_s):
@@ -230,7 +230,7 @@ class Follower:
                     _say(link, Ping(1))
                 case Verdict.LEAVE:
                     self._patience.on_left(address)
-                    raise Useless(HANGS)
+                    raise NodeUnresponsive(HANGS)
                 case Verdict.WAIT:
                     pass
 

@@ -22,7 +22,7 @@ from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_pa
 
 from .core.endpoints import Endpoints
 from .core.keepalive import Verdict
-from .core.protocol import Conversation
+from .core.protocol import ClientProtocol
 from .core.reads import Question, Read
 from .options import ClientOptions
 from .waiters import Loop, Parked, ParkedCall
@@ -40,14 +40,14 @@ GROUP_CALLS = 512
 Fewer would leave the leader with small batches, and a disk writes a large one in about the same time."""
 
 
-class Traffic:
+class IoLoop:
     """Runs beside the program for as long as its client lives."""
 
     def __init__(
         self, endpoints: Endpoints, options: ClientOptions, dial: Dial, loop: Loop, random: random_module.Random
     ) -> None:
         self.endpoints = endpoints
-        self._conversation = Conversation(loop.wake, lambda: os.urandom(16), endpoints, options, random)
+        self._conversation = ClientProtocol(loop.wake, lambda: os.urandom(16), endpoints, options, random)
         self._now_s, self._park, self._wake = loop.now_s, loop.park, loop.wake
         self.session = self._conversation.session
         self.reads = self._conversation.reads

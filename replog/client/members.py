@@ -32,7 +32,7 @@ from .core.retry import Backoff
 from .options import ClientOptions
 
 if TYPE_CHECKING:
-    from .io_loop import Traffic
+    from .io_loop import IoLoop
 
 _Reply = TypeVar("_Reply", Status, TransferAnswer, ChangeMembersAnswer)
 
@@ -182,7 +182,7 @@ class MemberCalls:
 
     _options: ClientOptions
     _random: random_module.Random
-    _traffic: Traffic
+    _traffic: IoLoop
 
     async def members(self, *, is_stale: bool = False, timeout: float = 5.0) -> Members:  # noqa: ASYNC109
         """Who belongs to the cluster, as its leader's log says it.

@@ -26,7 +26,7 @@ _DELETED_MAX: Final = 10
 """Of those that others left, for each new one: a program that starts a cluster waits for it."""
 
 
-class Duties(AsyncExitStack):
+class CleanupStack(AsyncExitStack):
     """A child that leaves the block as well, by ``sys.exit`` say, has none."""
 
     def __init__(self) -> None:

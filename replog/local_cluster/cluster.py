@@ -33,7 +33,7 @@ from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_d
 from replog.wire.addresses import PORT_MAX
 
 from .certificates import Certificates
-from .cleanup import Duties
+from .cleanup import CleanupStack
 from .subprocesses import end_children, start_child
 from .workdir import (
     CLUSTER_ID_FILE,
@@ -93,7 +93,7 @@ async def local_cluster(
     if _INSIDE in os.environ:
         raise RuntimeError('importing the state machine starts a cluster: put that under `if __name__ == "__main__":`')
     _check(replicas, state_machine, base_port, settings)
-    async with Duties() as duties:
+    async with CleanupStack() as duties:
         if data_dir is None:
             data_dir = duties.temporary_folder()
         data_dir = path_of(data_dir, "data_dir")

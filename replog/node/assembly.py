@@ -17,7 +17,7 @@ from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 
 from .driver.driver import Driver
-from .recording.interceptors import Around
+from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
 from .settings import NodeOptions
 
@@ -45,9 +45,9 @@ class Origin:
     time_ms: int
 
 
-def begin_life(
+def assemble_driver(
     origin: Origin,
-    around: Around,
+    around: DriverDependencies,
     recorder: Recorder | None = None,
     new_replica: Callable[..., Replica] = Replica,
 ) -> tuple[Driver, Driver | Recorder]:

@@ -35,7 +35,7 @@ from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import NodeStatus
 
-from .assembly import Origin, begin_life
+from .assembly import Origin, assemble_driver
 from .driver.driver import Driver
 from .driver.reconcile import reconcile
 from .driver.stage_latency import LONG_TURN_S
@@ -48,22 +48,22 @@ from .interface.events import (
 )
 from .interface.ports import Ports
 from .monitoring.admin_source import told
-from .monitoring.sampler import Pulse
+from .monitoring.sampler import Sampler
 from .monitoring.slow_turns import LongTurns
 from .monitoring.status import report
-from .recording.interceptors import Around
+from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
-from .runtime.handshake import Admission, PeerMemory
+from .runtime.handshake import Handshake, PeerMemory
 from .runtime.identity_requests import IdentityRequests
-from .runtime.link_handler import Doors
+from .runtime.link_handler import LinkHandler
 from .runtime.log_worker import LogPort
-from .runtime.rollback_check import ASKED_WITHIN_S, Recollections
+from .runtime.rollback_check import ASKED_WITHIN_S, RollbackCheck
 from .runtime.state_worker import StatePort
 from .runtime.timer import Alarm
 from .settings import ReplicaConfig
 from .transport.authentication import Trust
-from .transport.certificate_reload import Renewal
-from .transport.link_log import LinkNotes
+from .transport.certificate_reload import CertificateReloader
+from .transport.link_log import LinkLog
 from .transport.transport import Transport
 
 log = Logger(__name__)
@@ -113,21 +113,21 @@ class Node:
         self._clock = trio.lowlevel.current_clock().current_time  # ``trio.current_time`` at a quarter of its cost
         self.long_turns = LongTurns(self.log)
         self.admin_address = ""  # where its admin listener listens, if it does
-        self.pulse = Pulse(self)
+        self.pulse = Sampler(self)
         self.log_port = LogPort(log_store, config, self)
         self.state_port = StatePort(state_store, self.put)
-        self.doors = Doors(self)
-        self._notes = LinkNotes(self.log, trio.current_time)
+        self.doors = LinkHandler(self)
+        self._notes = LinkLog(self.log, trio.current_time)
         self.transport: Transport = _transport(self, self.doors, self._notes)
-        self.certificates = Renewal(self.transport, self.log)
-        self.recollections = Recollections(self, partial(_ask_memory, self.transport.trust))
+        self.certificates = CertificateReloader(self.transport, self.log)
+        self.recollections = RollbackCheck(self, partial(_ask_memory, self.transport.trust))
         self.driver: Driver
         self.driver, self._entrance = self._begin_life(machine, recorder)
         self._identity_requests = IdentityRequests(
             identity, self.driver.identity_check, self.transport.trust, self.put_at_once
         )
         self.address = config.bind or self.driver.following.reach.own_address  # empty: nobody says where it is
-        self.doors.open(Admission(identity, config, memory, self.driver, self.transport.peer_links))
+        self.doors.open(Handshake(identity, config, memory, self.driver, self.transport.peer_links))
         own(self)
 
     def _begin_life(self, machine: StateMachine, recorder: Recorder | None) -> tuple[Driver, Driver | Recorder]:
@@ -135,7 +135,7 @@ class Node:
         share_process()
         tracebacks = TracebackLog(self.log, time.monotonic, lambda: self.replica.established_at)
         make_applier = partial(Applier, machine, state_store, config.sessions, node_log=self.log, tracebacks=tracebacks)
-        around = Around(
+        around = DriverDependencies(
             make_applier=make_applier,
             state_store=state_store,
             ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.doors),
@@ -159,7 +159,7 @@ class Node:
             now_s=self._began_s,
             time_ms=_wall_ms(),
         )
-        return begin_life(origin, around, recorder)
+        return assemble_driver(origin, around, recorder)
 
     # --- life ---
 
@@ -377,7 +377,7 @@ class Node:
         return trio.current_time() - self._began_s
 
 
-def _transport(node: Node, doors: Doors, notes: LinkNotes) -> Transport:
+def _transport(node: Node, doors: LinkHandler, notes: LinkLog) -> Transport:
     config = node.config
     return Transport(
         node.node,

@@ -26,7 +26,7 @@ from .values import decode_membership
 
 
 @attrs.frozen(kw_only=True)
-class Remains:
+class SurvivingLog:
     """What one directory says.
 
     Parameters
@@ -45,7 +45,7 @@ class Remains:
     compacted_through: Slot = BEFORE_LOG
     installed_through: Slot = BEFORE_LOG
 
-    def can_teach(self, witness: Remains) -> bool:
+    def can_teach(self, witness: SurvivingLog) -> bool:
         """Whether a witness goes on from this log: it lacks nothing below it, or need not have that (W2)."""
         floor = self.compacted_through
         return floor <= witness.chosen_through or floor > self.installed_through
@@ -78,12 +78,12 @@ class Judgement:
         return Slot(self.chosen_through + len(self.open_slots))
 
 
-def has_quorum(memberships: Collection[Membership], remains: Collection[Remains]) -> bool:
+def has_quorum(memberships: Collection[Membership], remains: Collection[SurvivingLog]) -> bool:
     """Whether those that are left can go on by themselves, whichever of ``memberships`` was chosen last."""
     return all(membership.is_quorum(_trusted(remains) - stranded(membership, remains)) for membership in memberships)
 
 
-def judge(membership: Membership, remains: Collection[Remains], *, saved_through: Slot = BEFORE_LOG) -> Judgement:
+def judge(membership: Membership, remains: Collection[SurvivingLog], *, saved_through: Slot = BEFORE_LOG) -> Judgement:
     """What can be had back from what is left of a log.
 
     Parameters
@@ -112,12 +112,12 @@ def judge(membership: Membership, remains: Collection[Remains], *, saved_through
     )
 
 
-def stranded(membership: Membership, remains: Collection[Remains]) -> set[NodeId]:
+def stranded(membership: Membership, remains: Collection[SurvivingLog]) -> set[NodeId]:
     """Witnesses that lack slots which are in no log any more: a state has them, and helps no witness."""
     states = [one for one in remains if one.is_trusted and one.node in membership.states]
     witnesses = [one for one in remains if one.node in membership.witnesses]
     return {one.node for one in witnesses if states and not any(state.can_teach(one) for state in states)}
 
 
-def _trusted(remains: Collection[Remains]) -> set[NodeId]:
+def _trusted(remains: Collection[SurvivingLog]) -> set[NodeId]:
     return {one.node for one in remains if one.is_trusted}

@@ -144,7 +144,9 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         return missing <= 0
 
 
-def joined(current: Iterable[Member], told: Iterable[Member], members: Collection[NodeId]) -> tuple[Member, ...]:
+def merge_member_info(
+    current: Iterable[Member], told: Iterable[Member], members: Collection[NodeId]
+) -> tuple[Member, ...]:
     """What is known of ``members`` once ``told`` is: what is told anew stands in the place of what was known."""
     found = {member.node: member for member in current}
     for member in told:

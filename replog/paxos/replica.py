@@ -22,7 +22,7 @@ import msgspec
 
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from .catch_up.requester import CatchUp
-from .catch_up.responder import Teacher
+from .catch_up.responder import CatchUpResponder
 from .catch_up.retention import floor_for, spared_through
 from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
 from .leader.election import Election
@@ -53,18 +53,18 @@ from .options import PaxosOptions
 from .reconfiguration.change import MembershipChange
 from .recovered_state import Recovered
 from .replication.acceptor import Acceptor
-from .replication.batcher import WaitingSubmissions
+from .replication.batcher import Batcher
 from .replication.divergence import Contradiction, Divergence
 from .replication.learner import Learner
 from .replication.log_time import LogTime
 from .replication.proposer import Proposer, Role
 from .replication.read_index import Reads
-from .shared.local_state import Standing
+from .shared.local_state import LocalState
 from .shared.outbox import Outbox, Size
 from .shared.peers import Peer, Peers
 from .shared.pending_writes import PendingWrites
 from .values import decode_membership, stamp_of
-from .watermark import NO_MEMORY, Memory
+from .watermark import NO_MEMORY, Watermark
 
 
 class ReplicaStatistics(msgspec.Struct, frozen=True):
@@ -95,16 +95,16 @@ class Roles:
     ) -> None:
         self.node = node
         self.options = options
-        outbox, standing = Outbox(node, recovered.membership.version), Standing(node, recovered)
+        outbox, standing = Outbox(node, recovered.membership.version), LocalState(node, recovered)
         peers = Peers(node, recovered.membership)
         self._outbox, self._standing, self._peers = outbox, standing, peers
         self.standing, self.peers = standing, peers  # for whoever only reads them
         self._acceptor = Acceptor(options, recovered, outbox, standing, checksum)
-        self._waiting = WaitingSubmissions(options)
+        self._waiting = Batcher(options)
         self._proposer = Proposer(options, outbox, standing, peers, self._waiting, checksum)
         self._learner = Learner(options, recovered, outbox, standing, checksum)
         self._catch_up = CatchUp(options, outbox, standing, peers, checksum, random)
-        self._teacher = Teacher(options, outbox, standing)
+        self._teacher = CatchUpResponder(options, outbox, standing)
         self._reads = Reads(options, outbox, standing)
         self._election = Election(options, outbox, standing, peers, random, now_s)
         self.hearing = self._election.hearing
@@ -146,7 +146,7 @@ class Roles:
     # --- what clients and operators ask ---
 
     def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
-        """Order one opaque submission; None: taken. Not taken: definitely not done. See ``WaitingSubmissions``."""
+        """Order one opaque submission; None: taken. Not taken: definitely not done. See ``Batcher``."""
         return self._waiting.submit(submission, frees_room=frees_room)
 
     def read(self, read_id: int) -> Refusal | None:
@@ -224,7 +224,7 @@ class Roles:
         return self._standing.abstain_reason or self._fitness.problem
 
     @property
-    def memory(self) -> Memory:
+    def memory(self) -> Watermark:
         """What this node has, to be held against what others remember; one that abstains has no more to lose."""
         return NO_MEMORY if self._standing.abstain_reason else self._acceptor.memory
 

@@ -16,7 +16,7 @@ from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from .messages import Name
 
 
-class Memory(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How far a node's log goes, or its state, and the highest ballot that it has promised.
 
     ``incarnation``: of its directory; another one never had any of it.
@@ -26,7 +26,7 @@ class Memory(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promise: Ballot = BALLOT_ZERO
     incarnation: Name = b""
 
-    def lack_of(self, remembered: Memory) -> str:
+    def lack_of(self, remembered: Watermark) -> str:
         """Empty, or what a node that has this has lost of what it once said that it had."""
         if self.incarnation != remembered.incarnation:
             return ""
@@ -37,5 +37,5 @@ class Memory(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return ""
 
 
-NO_MEMORY = Memory()
+NO_MEMORY = Watermark()
 """Of whom nothing was heard, or who is told nothing."""

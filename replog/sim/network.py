@@ -22,7 +22,7 @@ ARRIVING_S = 0.05
 
 
 @attrs.define(kw_only=True)
-class Weather:
+class NetworkFaultParameters:
     """How bad the network is; rates are per message."""
 
     loss: float = 0.0
@@ -45,7 +45,7 @@ class Weather:
 class Network:
     """Links between all pairs of nodes."""
 
-    def __init__(self, world: World, weather: Weather) -> None:
+    def __init__(self, world: World, weather: NetworkFaultParameters) -> None:
         self._world = world
         self.weather = weather
         self._random = world.stream("network")

@@ -22,13 +22,13 @@ import msgspec
 
 from replog.apply.executor import Outcome
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
-from replog.node.assembly import Origin, begin_life
+from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
 from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
 from replog.node.interface.ports import Ports
 from replog.node.recording.describe import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
-from replog.node.recording.interceptors import Around, Jobs, Sight, fenced
+from replog.node.recording.interceptors import DriverDependencies, Jobs, WatchedValue, fenced
 from replog.node.recording.recorder import NEWEST, OLDER
 from replog.node.recording.redaction import Contents
 from replog.node.settings import NodeOptions
@@ -173,7 +173,7 @@ class _ReadingTape:
         self.differs = self.differs or _Differs(recorded, here)
         raise self.differs
 
-    def seen(self, sight: Sight, look: Callable[[], int]) -> int:
+    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
         entry = self._entries[0] if self._entries else None
         if isinstance(entry, Seen) and entry.name == sight.name:
             self._entries.popleft()
@@ -201,7 +201,7 @@ class _Life:
         ports = Ports(log=nowhere, state=nowhere, peers=nowhere, clients=nowhere)
         around = fenced(
             self.tape,
-            Around(
+            DriverDependencies(
                 make_applier=nowhere,
                 state_store=nowhere,
                 ports=ports,
@@ -226,7 +226,7 @@ class _Life:
             now_s=beginning.now_s,
             time_ms=beginning.time_ms,
         )
-        self._driver, _ = begin_life(origin, around)
+        self._driver, _ = assemble_driver(origin, around)
         self.tape.end()
 
     def _put(self, event: RecordedEvent) -> None:

@@ -22,7 +22,7 @@ from .clients.client import ClientWeather
 from .clients.links import LinkWeather
 from .disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .host.options import HostOptions
-from .network import Weather
+from .network import NetworkFaultParameters
 from .scheduler import World
 
 FAR_S = 0.07
@@ -44,7 +44,7 @@ class Drawn(NamedTuple):
 
     membership: Membership
     hosts: dict[NodeId, HostOptions]
-    weather: Weather
+    weather: NetworkFaultParameters
     clients: ClientWeather
 
 
@@ -164,9 +164,9 @@ def _draw_host(
     )
 
 
-def _draw_weather(world: World, are_commands_long: bool) -> Weather:
+def _draw_weather(world: World, are_commands_long: bool) -> NetworkFaultParameters:
     draw = world.stream("weather")
-    return Weather(
+    return NetworkFaultParameters(
         loss=draw.choice((0.0, 0.0, 0.01, 0.1)),
         duplication=draw.choice((0.0, 0.0, 0.05)),
         delay_s=draw.choice((0.0002, 0.0002, 0.001, 0.001, 0.005, 0.005, FAR_S)),

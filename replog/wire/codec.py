@@ -30,7 +30,7 @@ from msgspec import Meta
 from replog.errors import ReplogError
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.messages import Message
-from replog.paxos.watermark import NO_MEMORY, Memory
+from replog.paxos.watermark import NO_MEMORY, Watermark
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
 
@@ -89,7 +89,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     name: str = ""
     terms: tuple[tuple[str, str], ...] = ()
     version: int = 0
-    remembered: Memory = NO_MEMORY
+    remembered: Watermark = NO_MEMORY
     sought: int = 0
     lineage: Lineage = UNKNOWN
 
@@ -115,7 +115,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
     version: int = 0
     replaces: bytes = b""
     name: str = ""
-    remembered: Memory = NO_MEMORY
+    remembered: Watermark = NO_MEMORY
     is_leading: bool = True
     lineage: Lineage = UNKNOWN
 

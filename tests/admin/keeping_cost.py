@@ -26,7 +26,7 @@ from replog.client import ask_query, ask_status
 from replog.node.clients.registry import Clients
 from replog.node.driver.driver import Driver
 from replog.node.driver.stage_latency import SlotTimes
-from replog.node.monitoring.sampler import Pulse
+from replog.node.monitoring.sampler import Sampler
 from replog.node.monitoring.slow_turns import LongTurns
 from replog.state_machine import StateView
 
@@ -113,7 +113,7 @@ def _bring_clocks() -> None:
     _excluded(Clients, "on_outcomes", "slots")
     _timed(LongTurns, "on_turn", "turns", time.perf_counter, INTERRUPTED_S)
     for name in EACH_SPAN:
-        _timed(Pulse, name, "pulse", time.thread_time, 1.0)
+        _timed(Sampler, name, "pulse", time.thread_time, 1.0)
 
 
 def _load(endpoints: list[str], seconds: float) -> subprocess.Popen[bytes]:

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, REPLIES_KEPT_BYTES_MAX
-from replog.apply.sessions import Kept, Session, SessionOptions, Sessions
+from replog.apply.sessions import CachedReplies, Session, SessionOptions, Sessions
 from replog.paxos.ballot import Slot
 
 
 def used(sessions: Sessions, name: bytes, slot: int) -> Session:
     """A session that has run a command."""
     session = sessions.open(name, Slot(slot), 0, 0)
-    session.keep(Kept(1, Slot(slot), 0, [b"reply"], [], 5))
+    session.keep(CachedReplies(1, Slot(slot), 0, [b"reply"], [], 5))
     sessions.touch(session, Slot(slot), 0)
     return session
 
@@ -33,7 +33,7 @@ def test_a_session_is_stored_as_it_was_when_it_was_set_aside() -> None:
     session = lived.find(number, b"one")
     assert session is not None
     session.forget_below(2)
-    session.keep(Kept(2, Slot(2), 0, [b"later"], [], 5))
+    session.keep(CachedReplies(2, Slot(2), 0, [b"later"], [], 5))
     lived.touch(session, Slot(2), 0)
     stored = Sessions(options, [(number, data) for number, data in changes if data is not None]).find(number, b"one")
     assert stored is not None
@@ -89,7 +89,7 @@ def test_of_those_that_ran_nothing_the_least_recently_opened_goes() -> None:
 def keeping(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Session:
     """A session that keeps replies of this weight."""
     session = sessions.open(name, Slot(slot), 0, 0)
-    session.keep(Kept(1, Slot(slot), 0, [b""], [], weight_bytes))
+    session.keep(CachedReplies(1, Slot(slot), 0, [b""], [], weight_bytes))
     sessions.touch(session, Slot(slot), 0)
     return session
 
@@ -120,7 +120,7 @@ def test_what_is_acknowledged_or_closed_is_kept_no_more() -> None:
     for slot in range(2, 6 * ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX, 2):
         session = sessions.open(b"busy", Slot(slot), 0, 0)
         session.forget_below(session.last_sequence + 1)
-        session.keep(Kept(session.last_sequence + 1, Slot(slot), 0, [b""], [], REPLIES_KEPT_BYTES_MAX))
+        session.keep(CachedReplies(session.last_sequence + 1, Slot(slot), 0, [b""], [], REPLIES_KEPT_BYTES_MAX))
         sessions.touch(session, Slot(slot), 0)
         gone = keeping(sessions, b"gone", slot + 1, REPLIES_KEPT_BYTES_MAX)
         sessions.close(gone.number)
@@ -152,7 +152,7 @@ def test_sessions_that_have_gone_together_cost_nothing_afterwards() -> None:
     assert look_s(sessions) < 20 * look_s(fresh)
 
 
-class Watched(list[Kept]):
+class Watched(list[CachedReplies]):
     """Counts what is looked at."""
 
     looked_at = 0
@@ -162,7 +162,7 @@ class Watched(list[Kept]):
         self.looked_at += len(found) if isinstance(place, slice) else 1
         return found
 
-    def __iter__(self) -> Iterator[Kept]:
+    def __iter__(self) -> Iterator[CachedReplies]:
         return map(self.__getitem__, range(len(self)))
 
 
@@ -170,7 +170,7 @@ def test_a_reply_is_found_among_thousands_without_looking_at_them() -> None:
     """A client may ask for one thousands of times in a slot, while it acknowledges none."""
     session = Session(1, b"key")
     for number in range(1, 10_001, 2):
-        session.keep(Kept(number, Slot(number), 0, [b"%d" % number, b"%d" % (number + 1)], [1], 5))
+        session.keep(CachedReplies(number, Slot(number), 0, [b"%d" % number, b"%d" % (number + 1)], [1], 5))
     session.kept = kept = Watched(session.kept)
     ((first, _), (second, _)) = session.replies(5_000, 5_001)
     assert (first.replies, first.first_offset, first.failed) == ([b"5000"], 1, [0])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.backup import retention
-from replog.backup.retention import Shelved, parse_keep, partial_of, place_of, shelved, surplus
+from replog.backup.retention import StoredBackup, parse_keep, partial_of, place_of, shelved, surplus
 from replog.errors import ConfigError
 
 from .saved import lived, save
@@ -22,13 +22,13 @@ def is_all_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "_is_whole", lambda _path: True)
 
 
-def every(hours: int, count: int, cluster_id: str = "c") -> list[Shelved]:
+def every(hours: int, count: int, cluster_id: str = "c") -> list[StoredBackup]:
     times = [NOON - timedelta(hours=hours * number) for number in range(count)]
     return [at(made, made, f"{cluster_id}{made:%m%dT%H}", cluster_id) for made in times]
 
 
-def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slot: int = 9) -> Shelved:
-    return Shelved(int(log_time.timestamp() * 1000), slot, made, Path(name), cluster_id)
+def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slot: int = 9) -> StoredBackup:
+    return StoredBackup(int(log_time.timestamp() * 1000), slot, made, Path(name), cluster_id)
 
 
 @pytest.mark.usefixtures("is_all_whole")

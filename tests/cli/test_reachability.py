@@ -8,18 +8,18 @@ from itertools import chain, combinations
 import pytest
 
 from replog.client.admin import quorum_analysis
-from replog.client.admin.quorum_analysis import Reach, gaps
+from replog.client.admin.quorum_analysis import Connectivity, gaps
 
 
 def nodes(count: int) -> list[str]:
     return [f"n{number}" for number in range(1, count + 1)]
 
 
-def reach(count: int, *missing: tuple[int, int], voters: int = 0) -> Reach:
+def reach(count: int, *missing: tuple[int, int], voters: int = 0) -> Connectivity:
     links: dict[str, dict[str, str]] = {}
     for first, second in missing:
         links.setdefault(f"n{first}", {})[f"n{second}"] = "timed out"
-    return Reach(nodes(count), nodes(count), gaps(nodes(count), links), (voters or count) // 2 + 1)
+    return Connectivity(nodes(count), nodes(count), gaps(nodes(count), links), (voters or count) // 2 + 1)
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def reach(count: int, *missing: tuple[int, int], voters: int = 0) -> Reach:
         (reach(5, (1, 2), (2, 3), (3, 4), (4, 5), (5, 1)), 1),
     ],
 )
-def test_how_many_failures_are_survived(network: Reach, survived: int) -> None:
+def test_how_many_failures_are_survived(network: Connectivity, survived: int) -> None:
     """A leader must hear a quorum itself; a quorum that is up and does not hear itself is none."""
     assert network.survives() == survived
 

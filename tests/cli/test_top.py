@@ -13,7 +13,7 @@ import trio
 from rich.console import Console
 
 from replog.cli.cluster.top import fields, render
-from replog.client.admin.status_poll import Sight, look
+from replog.client.admin.status_poll import ClusterObservation, look
 from replog.wire.status import Activity, SlowSlot
 
 from .conftest import Replog
@@ -24,14 +24,14 @@ BUSY = Activity(
 )
 
 
-def seen(node: FakeNode) -> Sight:
-    async def ask() -> Sight:
+def seen(node: FakeNode) -> ClusterObservation:
+    async def ask() -> ClusterObservation:
         return await look([node.address], timeout_s=5.0)
 
     return trio.run(ask)
 
 
-def text_of(sight: Sight, width: int) -> list[str]:
+def text_of(sight: ClusterObservation, width: int) -> list[str]:
     console = Console(width=width, record=True, file=open("/dev/null", "w"))  # noqa: SIM115 - as long as the test
     console.print(render(sight, width=width))
     console.file.close()

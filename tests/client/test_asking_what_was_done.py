@@ -10,7 +10,7 @@ from replog.apply.outcomes import Replies, SessionGone, SessionOpened, Submissio
 from replog.apply.submissions import CloseSession
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
-from replog.client.core.protocol import Conversation
+from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
 from replog.errors import OutcomeUnknown, Refused
@@ -22,11 +22,11 @@ from .sessions import decoded
 
 def _asking(
     options: ClientOptions, call: Call, *, submission_bytes_max: int = 2**20, submissions: int = 1
-) -> Conversation:
+) -> ClientProtocol:
     """A client that has sent this call to a leader."""
     generator = random.Random(1)
     endpoints = Endpoints(["127.0.0.1:7101"], options, generator)
-    client = Conversation(lambda _over: None, lambda: bytes(16), endpoints, options, generator)
+    client = ClientProtocol(lambda _over: None, lambda: bytes(16), endpoints, options, generator)
     client.connection.dial(0.0)
     client.on_greeted(1, 0.0)
     client.limit(submission_bytes_max)
@@ -114,7 +114,7 @@ def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
     assert queries == [[b"what is there?"]]
 
 
-def _asked_again(client: Conversation, now_s: float) -> list[Submit]:
+def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
     """What the client sends once more over its next link, after somebody asked whether it was done."""
     client.on_lost(None, now_s)
     client.connection.rest()

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from replog.client.core.endpoints import Endpoints
-from replog.client.dialer import LONGER_TIMES_MAX, Dialler
+from replog.client.dialer import LONGER_TIMES_MAX, Dialer
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced
 from replog.net.dial import OtherCluster
@@ -36,7 +36,7 @@ class Way:
         return None, Welcome(b"", 1, b"")  # type: ignore[return-value]
 
 
-async def dial(dialler: Dialler, *addresses: str) -> None:
+async def dial(dialler: Dialer, *addresses: str) -> None:
     for address in addresses:
         with suppress(TimeoutError):
             await dialler(address, b"")
@@ -52,7 +52,7 @@ async def test_who_reaches_nobody_in_time_waits_longer(
 ) -> None:
     """Over a slow way every node is late; as soon as one is quick again, all have the ordinary time."""
     way = Way(takes_s=60.0)
-    dialler = Dialler(endpoints, TIMEOUT_S, way.dial)
+    dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     await dial(dialler, *(4 * (A, B)))
     assert way.given_s == [TIMEOUT_S * times for times in (1, 1, 2, 2, 4, 4, LONGER_TIMES_MAX, LONGER_TIMES_MAX)]
     way.takes_s = 1.5
@@ -68,7 +68,7 @@ async def test_one_node_that_is_late_is_given_no_longer(
 ) -> None:
     """It is gone, or hangs; the others have shown that the way is quick."""
     way = Way(takes_s=0.1)
-    dialler = Dialler(endpoints, TIMEOUT_S, way.dial)
+    dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     for takes_s, address in ((60.0, A), (0.1, B), (60.0, A), (0.1, B), (60.0, A)):
         way.takes_s = takes_s
         await dial(dialler, address)
@@ -85,7 +85,7 @@ async def test_a_name_that_stands_for_nothing_keeps_no_cluster_out_of_reach(
         given_s.append(timeout_s)
         raise TimeoutError if address == A else OSError("unknown host")
 
-    dialler = Dialler(endpoints, TIMEOUT_S, way)
+    dialler = Dialer(endpoints, TIMEOUT_S, way)
     for address in (A, B, A, B):
         with suppress(OSError):
             await dialler(address, b"")
@@ -101,7 +101,7 @@ async def test_another_cluster_is_believed_when_it_is_at_every_address(endpoints
             raise error
         return None, Welcome(b"", 1, b"")  # type: ignore[return-value]
 
-    dialler = Dialler(endpoints, TIMEOUT_S, way)
+    dialler = Dialer(endpoints, TIMEOUT_S, way)
     other, third = OtherCluster("belongs to another", b"other"), OtherCluster("belongs to a third", b"third")
     for there[A], there[B] in ((other, OSError()), (other, None), (third, other), (OSError(), other)):
         for address in (A, B):

@@ -11,7 +11,7 @@ from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_life
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
-from replog.client.core.protocol import Conversation
+from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Question, Read
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced, OutcomeUnknown
@@ -65,7 +65,9 @@ def test_what_was_open_is_answered_or_nobody_knows(bench: Bench) -> None:
 def test_whoever_waits_is_told_that_it_is_another_cluster() -> None:
     """``Unavailable`` would say: send it again. He has to look first. Only what may be done is unknown."""
     options, chance = ClientOptions(), random.Random(1)
-    conversation = Conversation(lambda _: None, lambda: b"s" * 16, Endpoints(["a:1"], options, chance), options, chance)
+    conversation = ClientProtocol(
+        lambda _: None, lambda: b"s" * 16, Endpoints(["a:1"], options, chance), options, chance
+    )
     conversation.connection.dial(0.0)
     conversation.on_greeted(1, 0.0)
     heard = Question(TransferRequest(1, NodeId(2)), inf)

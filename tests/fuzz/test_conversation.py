@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from replog.apply.outcomes import SessionOpened
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
-from replog.client.core.protocol import Conversation
+from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Question, Read
 from replog.client.options import ClientOptions
 from replog.wire.client_messages import NodeMessage, StatusRequest
@@ -33,7 +33,7 @@ def test_a_client_outlives_what_nodes_say(said: list[list[Any]]) -> None:
     """What can't be read ends the link; all else is heard, and each caller is woken once."""
     woken: list[object] = []
     chance = random.Random(1)
-    conversation = Conversation(woken.append, lambda: b"s" * 16, Endpoints(["a:1"], OPTIONS, chance), OPTIONS, chance)
+    conversation = ClientProtocol(woken.append, lambda: b"s" * 16, Endpoints(["a:1"], OPTIONS, chance), OPTIONS, chance)
     conversation.connection.dial(0.0)
     conversation.on_greeted(1, 0.0)
     asking = [

@@ -153,7 +153,7 @@ MUTANTS = (
     Mutant(
         "a change forgets where the others are",
         0,
-        (Change(MEMBERS, "joined(current.described, told, ", "joined((), told, "),),
+        (Change(MEMBERS, "merge_member_info(current.described, told, ", "merge_member_info((), told, "),),
     ),
     Mutant(
         "who has stayed at one node does not hear of newcomers",

@@ -11,8 +11,8 @@ import structlog
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submissions import Commands, OpenSession, session_key
-from replog.node.assembly import Origin, begin_life
-from replog.node.interface.address_book import Way
+from replog.node.assembly import Origin, assemble_driver
+from replog.node.interface.address_book import Route
 from replog.node.interface.authorization import ALL_ROLES, Role
 from replog.node.interface.events import (
     ClientMessages,
@@ -24,7 +24,7 @@ from replog.node.interface.events import (
 )
 from replog.node.interface.jobs import Job
 from replog.node.interface.ports import Ports
-from replog.node.recording.interceptors import Around
+from replog.node.recording.interceptors import DriverDependencies
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite, ReadSlots
@@ -100,7 +100,7 @@ class DrivenNode:
             now_s=cluster.clock.now_s,
             time_ms=0,
         )
-        around = Around(
+        around = DriverDependencies(
             make_applier=lambda: Applier(machine, self.store),
             state_store=self.store,
             ports=Ports(log=self, state=self, peers=self, clients=self),
@@ -109,7 +109,7 @@ class DrivenNode:
             stopwatch=lambda: 0.0,
             status=lambda _part: b"{}",
         )
-        self.driver, _ = begin_life(origin, around)
+        self.driver, _ = assemble_driver(origin, around)
         self.session = 0
         self._sequence = 1
         self._secret = SECRET
@@ -165,7 +165,7 @@ class DrivenNode:
     def reset(self, peer: NodeId) -> None:
         raise AssertionError(peer)
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         """Everybody hears everybody here."""
 
     def find(self, client: int) -> NearLink | None:

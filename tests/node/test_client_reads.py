@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
-from replog.node.clients.quotas import Kept
+from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.reads import ANSWERS_BYTES_MAX, ClientReads
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink, NodePosition
@@ -67,7 +67,7 @@ def answer(reads: ClientReads, hall: Hall) -> bool:
 
 def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
     """Each turn looked at all of them, and everybody's commands waited for that."""
-    hall, kept = Hall(), Kept(2**26, 65_536)
+    hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = ClientReads(cast("NodePosition", Position()), cast("Any", hall), kept)
     slow, other = Link(1), Link(2)
     asked_by(reads, slow, COUNT)
@@ -93,7 +93,7 @@ def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
 
 def test_what_a_link_has_not_taken_goes_with_it() -> None:
     """Its share is free again at once."""
-    hall, kept = Hall(), Kept(2**26, 65_536)
+    hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = ClientReads(cast("NodePosition", Position()), cast("Any", hall), kept)
     slow = Link(1)
     asked_by(reads, slow, COUNT)

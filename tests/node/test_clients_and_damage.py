@@ -16,7 +16,7 @@ from replog.apply.submissions import OpenSession, session_key
 from replog.errors import Damaged, StorageError, error_text
 from replog.net.link import Link
 from replog.node.clients.queries import answer_query
-from replog.node.clients.quotas import Kept
+from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.interface.authorization import ALL_ROLES, Caller
 from replog.node.interface.client_link import ClientLink
@@ -125,7 +125,7 @@ MISTAKES: dict[bytes, BaseException] = {
 
 
 def new_clients() -> Clients:
-    return Clients(Nowhere(), structlog.get_logger(), Kept(2**20, 100))
+    return Clients(Nowhere(), structlog.get_logger(), MemoryQuota(2**20, 100))
 
 
 def caller(link: ClientLink) -> Caller:

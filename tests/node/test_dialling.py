@@ -9,9 +9,9 @@ import structlog
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from replog.node.interface.address_book import Way
-from replog.node.transport.dialer import Dialling
-from replog.node.transport.link_log import LinkNotes
+from replog.node.interface.address_book import Route
+from replog.node.transport.dialer import PeerDialer
+from replog.node.transport.link_log import LinkLog
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
 
@@ -31,8 +31,8 @@ async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
             nursery.cancel_scope.cancel()
         await trio.sleep(0.01)  # long, for pauses this short
 
-    dialling = Dialling(
-        LinkNotes(structlog.get_logger(), trio.current_time),
+    dialling = PeerDialer(
+        LinkLog(structlog.get_logger(), trio.current_time),
         dial_timeout_s=1.0,
         redial_first_s=0.001,
         redial_max_s=0.001,
@@ -42,7 +42,7 @@ async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
     (listener,) = await trio.open_tcp_listeners(there, host="127.0.0.1")
     with trio.fail_after(5):
         async with listener, trio.open_nursery() as nursery:
-            dialling.follow({N2: Way((f"127.0.0.1:{nobody}", f"127.0.0.1:{there}"))})
+            dialling.follow({N2: Route((f"127.0.0.1:{nobody}", f"127.0.0.1:{there}"))})
             dialling.run_in(nursery)
     assert reached == [there, there]
 
@@ -56,8 +56,8 @@ async def test_a_member_that_goes_in_the_moment_its_link_ends() -> None:
         served.append(peer)
         sock.close()
 
-    dialling = Dialling(
-        LinkNotes(structlog.get_logger(), trio.current_time),
+    dialling = PeerDialer(
+        LinkLog(structlog.get_logger(), trio.current_time),
         dial_timeout_s=1.0,
         redial_first_s=0.001,
         redial_max_s=0.001,
@@ -65,7 +65,7 @@ async def test_a_member_that_goes_in_the_moment_its_link_ends() -> None:
         serve=serve,
     )
     async with trio.open_nursery() as nursery:
-        dialling.follow({N2: Way((f"127.0.0.1:{free_ports(1)[0]}",))})
+        dialling.follow({N2: Route((f"127.0.0.1:{free_ports(1)[0]}",))})
         dialling.run_in(nursery)
         await wait_all_tasks_blocked()
         linked.clear()

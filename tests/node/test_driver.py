@@ -14,7 +14,7 @@ from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
 from replog.node.clients.subscriptions import LEADERLESS_S_MAX
-from replog.node.driver.client_dispatch import Serving
+from replog.node.driver.client_dispatch import ClientDispatcher
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import (
     ClientMessages,
@@ -346,12 +346,12 @@ def test_a_node_that_is_always_spoken_to_applies_all_the_same(monkeypatch: pytes
     leader = cluster.leader()
     leader.submit(*[b"quick"] * 400)
 
-    def take_long(self: Serving, is_over: Callable[[], bool], now_s: float) -> None:
+    def take_long(self: ClientDispatcher, is_over: Callable[[], bool], now_s: float) -> None:
         serve(self, is_over, now_s)
         cluster.clock.now_s += 0.025
 
-    serve = Serving.serve
-    monkeypatch.setattr(Serving, "serve", take_long)
+    serve = ClientDispatcher.serve
+    monkeypatch.setattr(ClientDispatcher, "serve", take_long)
     for _ in range(5):
         leader.turn()
         leader.driver.is_due = True

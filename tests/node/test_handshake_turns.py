@@ -8,7 +8,7 @@ import attrs
 import trio
 import trio.testing
 
-from replog.net.tls.handshake_scheduler import HandshakeTurns
+from replog.net.tls.handshake_scheduler import HandshakeScheduler
 from replog.node.transport.transport import AT_ONCE_MAX, accepted
 
 
@@ -20,7 +20,7 @@ class Guest:
 
 async def test_hosts_have_turns_and_closed_links_have_none() -> None:
     """One at a time; who comes from another host waits for one step."""
-    turns, seen = HandshakeTurns(), list[str]()
+    turns, seen = HandshakeScheduler(), list[str]()
     flood = [Guest(f"10.0.0.9:{port}") for port in range(100)]
 
     async def shake(guest: Guest) -> None:
@@ -42,7 +42,7 @@ async def test_hosts_have_turns_and_closed_links_have_none() -> None:
 
 async def test_who_gives_up_leaves_his_turn_to_others() -> None:
     """His time for greeting is over while he waits."""
-    turns, is_done = HandshakeTurns(), trio.Event()
+    turns, is_done = HandshakeScheduler(), trio.Event()
 
     async def give_up(scope: trio.CancelScope) -> None:
         with scope:

@@ -11,7 +11,7 @@ from crc32c import crc32c
 
 from replog.node.driver.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from replog.node.driver.reconcile import reconcile
-from replog.node.interface.address_book import Reach
+from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
 from replog.paxos.effects import LogWrite
@@ -44,7 +44,7 @@ class Founder:
             now_s=0.0,
             time_ms=0,
         )
-        reach = Reach(N2, {node: f"n{node}:1" for node in FOUNDERS.voters}, FOUNDERS)
+        reach = AddressBook(N2, {node: f"n{node}:1" for node in FOUNDERS.voters}, FOUNDERS)
         self.check = IdentityCheck(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
 
     def hears(self, peer: NodeId, **facts: Any) -> None:

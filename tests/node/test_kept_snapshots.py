@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replog.node.interface.events import ClientMessages, Compacted
 from replog.node.interface.jobs import Asked, SendPiece
-from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, KeptSnapshots
+from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, OpenSnapshots
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import SendChunk
 from replog.paxos.messages import SnapshotChunk
@@ -146,7 +146,7 @@ def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
 def test_many_that_read_old_states_don_t_pile_up() -> None:
     """Whoever asked least lately begins anew, and a node last of all."""
     node = Drivers()[1]
-    store, kept, link = MemoryStateStore(), KeptSnapshots(node.driver.replica, IDLE_S), node.meet("backup")
+    store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.meet("backup")
     names = []
     for number in range(SNAPSHOTS_MAX + 1):
         store.begin_flush(Slot(number + 1))

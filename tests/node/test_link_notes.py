@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replog.node.transport.link_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkNotes
+from replog.node.transport.link_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkLog
 from replog.paxos.ballot import NodeId
 
 
@@ -26,7 +26,7 @@ class Notes:
     def __init__(self) -> None:
         self.now_s = 100.0
         self.lines = Lines()
-        self.notes = LinkNotes(self.lines, lambda: self.now_s)
+        self.notes = LinkLog(self.lines, lambda: self.now_s)
 
 
 def test_a_host_is_told_once_a_minute_however_many_ports_it_has() -> None:

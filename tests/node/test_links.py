@@ -22,7 +22,7 @@ from replog.net.dial import connected_socket
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 
@@ -462,7 +462,7 @@ async def test_who_says_that_a_node_has_forgotten_something_is_asked_at_home(tmp
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         own = cluster[1].log.identity
-        claim = Memory(Slot(2**62), Ballot(1, NodeId(1)), own.incarnation)
+        claim = Watermark(Slot(2**62), Ballot(1, NodeId(1)), own.incarnation)
         link, welcome = await say_hello(cluster[1], hello_of(cluster[2], remembered=claim))
         assert not welcome.refusal
         link.close()

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from replog.joining import join_directory
-from replog.node.driver.peer_handler import Following
-from replog.node.driver.peer_sender import Sending
+from replog.node.driver.peer_handler import PeerHandler
+from replog.node.driver.peer_sender import PeerSender
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.effects import NoChange
 
@@ -20,21 +20,21 @@ async def test_join_finishes_when_the_leader_is_cut_off_while_it_proposes(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No peer hears the first proposer again. Its clients stay connected to it."""
-    muted: list[Sending] = []
-    change, send = Following.change, Sending.send
+    muted: list[PeerSender] = []
+    change, send = PeerHandler.change, PeerSender.send
 
-    def mute_first_proposer(following: Following, asked: ChangeMembers, *, is_dry_run: bool) -> NoChange | None:
+    def mute_first_proposer(following: PeerHandler, asked: ChangeMembers, *, is_dry_run: bool) -> NoChange | None:
         refusal = change(following, asked, is_dry_run=is_dry_run)
         if refusal is None and not is_dry_run and not muted:
             muted.append(following._sending)
         return refusal
 
-    def send_unless_muted(sending: Sending, *arguments: Any) -> None:
+    def send_unless_muted(sending: PeerSender, *arguments: Any) -> None:
         if sending not in muted:
             send(sending, *arguments)
 
-    monkeypatch.setattr(Following, "change", mute_first_proposer)
-    monkeypatch.setattr(Sending, "send", send_unless_muted)
+    monkeypatch.setattr(PeerHandler, "change", mute_first_proposer)
+    monkeypatch.setattr(PeerSender, "send", send_unless_muted)
     async with stage(tmp_path) as cluster, cluster.client() as client:
         address = f"127.0.0.1:{unused_ports[0]}"
         _, members = await join_directory(client, tmp_path / "new", address, timeout_s=DEADLINE_S)

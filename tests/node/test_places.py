@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog.net.link import Link
-from replog.node.transport.connection_limits import PlaceCount, Places, count_places
+from replog.node.transport.connection_limits import ConnectionLimiter, PlaceCount, count_places
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import VISITOR_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
@@ -33,7 +33,7 @@ class Guest:
         self.is_closed = True
 
 
-def guests(places: Places, count: int) -> list[Link]:
+def guests(places: ConnectionLimiter, count: int) -> list[Link]:
     made = [cast(Link, Guest()) for _ in range(count)]
     for link in made:
         places.receive(link)
@@ -42,14 +42,14 @@ def guests(places: Places, count: int) -> list[Link]:
 
 def test_the_oldest_guest_goes_for_the_newest() -> None:
     """Whoever greets at once is heard, whatever stands at the door."""
-    places = Places(COUNT)
+    places = ConnectionLimiter(COUNT)
     all_guests = guests(places, 10)
     assert [link.is_closed for link in all_guests] == [True] * 7 + [False] * 3
 
 
 def test_clients_fill_their_places_and_visitors_have_others() -> None:
     """The oldest visitor goes for the newest; a place that was left is free again."""
-    places = Places(COUNT)
+    places = ConnectionLimiter(COUNT)
     refused = []
     for _ in range(3):
         (link,) = guests(places, 1)
@@ -67,7 +67,7 @@ def test_clients_fill_their_places_and_visitors_have_others() -> None:
     assert len(places) == 3
 
 
-def come(places: Places, host: str, name: str = "") -> tuple[Link, str]:
+def come(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, str]:
     """Somebody connects and greets."""
     link = cast(Link, Guest(host, name))
     places.receive(link)
@@ -76,7 +76,7 @@ def come(places: Places, host: str, name: str = "") -> tuple[Link, str]:
 
 def test_who_has_the_most_places_gives_one_up() -> None:
     """Whoever comes from elsewhere, or under another name, gets in; and nobody takes a place from his equal."""
-    places = Places(PlaceCount(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
+    places = ConnectionLimiter(PlaceCount(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
     greedy = [come(places, "10.0.0.1")[0] for _ in range(4)]
     assert "taken" in come(places, "10.0.0.1")[1]
     other, refusal = come(places, "10.0.0.2")
@@ -90,7 +90,7 @@ def test_who_has_the_most_places_gives_one_up() -> None:
 
 def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
     """Where that is set; a place that was left is free again."""
-    places = Places(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
+    places = ConnectionLimiter(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
     first, _ = come(places, "10.0.0.1", "shop")
     come(places, "10.0.0.2", "shop")
     assert come(places, "10.0.0.3", "shop")[1] == ("client/shop has all of the 2 connections here that a name may have")
@@ -103,7 +103,7 @@ def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
 
 def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
     """Who takes a while to greet from elsewhere is waited for."""
-    places = Places(COUNT)
+    places = ConnectionLimiter(COUNT)
     slow = cast(Link, Guest("10.0.0.2"))
     places.receive(slow)
     flood = guests(places, 1_000)
@@ -113,7 +113,7 @@ def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
 
 def test_no_descriptor_left_costs_the_oldest_guest() -> None:
     """Never a client that is served."""
-    places = Places(COUNT)
+    places = ConnectionLimiter(COUNT)
     (client,) = guests(places, 1)
     places.seat(client, is_visitor=False)
     older, newer = guests(places, 2)

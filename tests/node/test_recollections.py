@@ -14,14 +14,14 @@ from structlog.testing import capture_logs
 from replog.errors import SetBack
 from replog.net.rpc import Answer, ask
 from replog.node.driver.driver import Driver
-from replog.node.driver.peer_handler import Following
+from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
-from replog.node.interface.address_book import Way
+from replog.node.interface.address_book import Route
 from replog.node.interface.events import Event, PeerOpened, Remembered
-from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Recollections
+from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, RollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.watermark import NO_MEMORY, Memory
+from replog.paxos.watermark import NO_MEMORY, Watermark
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
@@ -47,10 +47,10 @@ class Asker:
         self._node.turn()
 
 
-def more_than(driver: Driver) -> Memory:
+def more_than(driver: Driver) -> Watermark:
     """What somebody says that this node once had."""
     had = driver.replica.memory
-    return Memory(Slot(had.log_through + 1), had.promise, had.incarnation)
+    return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
 
 
 def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
@@ -105,7 +105,7 @@ def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since
     cluster = Drivers()
     leader = cluster.leader()
     driver = next(node.driver for node in cluster.nodes if node is not leader)
-    following = Following(driver.replica, {}, driver.following._peers, driver.sending)
+    following = PeerHandler(driver.replica, {}, driver.following._peers, driver.sending)
     leader.submit(b"a")
     cluster.settle()
     once = driver.replica.memory
@@ -128,7 +128,7 @@ HEARD: dict[str, dict[str, Any]] = {
 async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clock: trio.testing.MockClock) -> None:
     """At each address that is known. Silence is no answer, nor is that of another node; a person hears of it once."""
     node = Drivers()[1]
-    node.driver.following.reach.ways[N2] = Way(("left:1", "n2:1"))
+    node.driver.following.reach.ways[N2] = Route(("left:1", "n2:1"))
     node.driver.put(PeerOpened(N2, more_than(node.driver)))
     node.turn()
     status = NodeStatus(node="n2", cluster_id="", uptime_s=LONG_S, **HEARD[heard])
@@ -144,7 +144,7 @@ async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clo
     ends = heard in ("more slots", "a later ballot")
     with capture_logs() as lines, trio.move_on_after(5.5 * ASKED_EACH_S):
         with pytest.raises(ExceptionGroup) if ends else nullcontext() as raised:
-            await Recollections(Asker(node), ask).run()
+            await RollbackCheck(Asker(node), ask).run()
         assert raised is None or raised.group_contains(SetBack)
     assert [(line["peer"], line["reason"]) for line in lines if line["event"] == "memory_doubted"] == [
         ("n2", "left:1: connection refused; n2:1: connection refused")
@@ -167,7 +167,7 @@ async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_cloc
     node.driver.put(PeerOpened(NodeId(9), more_than(node.driver)))
     node.turn()
     with capture_logs() as lines, trio.move_on_after(1.5 * TOLD_EACH_S):
-        await Recollections(Asker(node), nobody_is_asked).run()
+        await RollbackCheck(Asker(node), nobody_is_asked).run()
     assert [(line["peer"], line["reason"], "`replog rejoin DIR`" in line["next"]) for line in lines] == 2 * [
         ("n9", "this node knows no address to ask at", True)
     ]

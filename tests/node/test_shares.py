@@ -9,8 +9,8 @@ import pytest
 
 from replog.apply.outcomes import Replies, SubmissionRefused
 from replog.apply.submissions import Commands, OpenSession, session_key
-from replog.node.clients.fair_queue import TURN_COST, Turns
-from replog.node.clients.quotas import BURST_S, Kept, Rates
+from replog.node.clients.fair_queue import TURN_COST, FairQueue
+from replog.node.clients.quotas import BURST_S, MemoryQuota, Rates
 from replog.node.interface.events import ClientMessages
 from replog.wire.client_messages import (
     ChangeMembersRequest,
@@ -29,7 +29,7 @@ from .drivers import DrivenNode, Drivers, NearLink
 @pytest.mark.parametrize("count", [1, 2, 5])
 def test_nobody_keeps_more_than_is_free(count: int) -> None:
     """One may have half of all, two a third each; there is room for who comes later, and all of it is let go."""
-    kept = Kept(1_200, 1_200)
+    kept = MemoryQuota(1_200, 1_200)
     for client in itertools.cycle(range(count)):
         if kept.is_too_much(client):
             break
@@ -43,7 +43,7 @@ def test_nobody_keeps_more_than_is_free(count: int) -> None:
 
 def test_who_has_nothing_here_is_let_in() -> None:
     """Even where one frame was more than there was room for."""
-    kept = Kept(1_000, 10)
+    kept = MemoryQuota(1_000, 10)
     kept.add("flood", 5_000)
     assert kept.is_too_much("flood")
     assert not kept.is_too_much("shop")
@@ -53,7 +53,7 @@ def test_who_has_nothing_here_is_let_in() -> None:
 
 def test_a_small_submission_counts_as_one_of_so_many() -> None:
     """Else memory would be full of what surrounds it."""
-    assert [Kept(1_000, 10).weight(size) for size in (0, 100, 101)] == [100, 100, 101]
+    assert [MemoryQuota(1_000, 10).weight(size) for size in (0, 100, 101)] == [100, 100, 101]
 
 
 # --- turns ---
@@ -61,7 +61,7 @@ def test_a_small_submission_counts_as_one_of_so_many() -> None:
 
 def test_everybody_takes_as_much_as_the_others() -> None:
     """Whether it comes in large pieces or small ones, and however much one has brought."""
-    turns: Turns[tuple[str, int]] = Turns()
+    turns: FairQueue[tuple[str, int]] = FairQueue()
     for who, cost, count in (("large", 10 * TURN_COST, 1_000), ("small", 100, 100_000), ("middle", 5_000, 10_000)):
         for _ in range(count):
             turns.put(who, (who, cost), cost)
@@ -74,7 +74,7 @@ def test_everybody_takes_as_much_as_the_others() -> None:
 
 def test_who_comes_and_owes_nothing_is_next() -> None:
     """Behind no queue; and nobody who takes much is next for having gone and come again."""
-    turns: Turns[str] = Turns()
+    turns: FairQueue[str] = FairQueue()
     for _ in range(100):
         turns.put("flood", "flood", TURN_COST)
         turns.put("other flood", "flood", TURN_COST)
@@ -90,7 +90,7 @@ def test_who_comes_and_owes_nothing_is_next() -> None:
 
 def test_who_brings_little_beside_much_is_seen() -> None:
     """Not where all bring the same, and not the one who is alone."""
-    turns: Turns[str] = Turns()
+    turns: FairQueue[str] = FairQueue()
     assert not turns.is_flooded
     for _ in range(100):
         turns.put("flood", "flood", TURN_COST)
@@ -106,7 +106,7 @@ def test_who_brings_little_beside_much_is_seen() -> None:
 
 def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> None:
     """And counts once, however often the others' turn comes in between."""
-    turns: Turns[str] = Turns()
+    turns: FairQueue[str] = FairQueue()
     for who in ("one", "other"):
         for number in range(3):
             turns.put(who, f"{who} {number}", TURN_COST)

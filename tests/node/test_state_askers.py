@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from replog.node.interface.jobs import SendPiece
-from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, Askers
+from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, SnapshotRequests
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 
@@ -16,7 +16,7 @@ def saver(name: str) -> Any:
     return cast(Any, name)  # a link is only compared here
 
 
-def taken(askers: Askers) -> list[tuple[object, int]]:
+def taken(askers: SnapshotRequests) -> list[tuple[object, int]]:
     found = []
     while askers.waiting:
         asked = askers.take()
@@ -25,7 +25,7 @@ def taken(askers: Askers) -> list[tuple[object, int]]:
 
 
 def test_whoever_asks_for_more_waits_behind_the_others() -> None:
-    askers = Askers()
+    askers = SnapshotRequests()
     for position in (0, 10):
         askers.add(SendPiece(saver("a"), b"s", position))
     askers.add(SendChunk(PEER, b"s", 5))
@@ -33,7 +33,7 @@ def test_whoever_asks_for_more_waits_behind_the_others() -> None:
 
 
 def test_an_asker_has_forgotten_what_it_asked_before() -> None:
-    askers = Askers()
+    askers = SnapshotRequests()
     for position in (0, 10, 10, 20):
         askers.add(SendPiece(saver("a"), b"s", position))
         askers.add(SendChunk(PEER, b"s", position))
@@ -41,7 +41,7 @@ def test_an_asker_has_forgotten_what_it_asked_before() -> None:
 
 
 def test_many_savers_don_t_pile_up() -> None:
-    askers = Askers()
+    askers = SnapshotRequests()
     askers.add(SendChunk(PEER, b"s", 0))
     for number in range(SAVERS_MAX + 3):
         askers.add(SendPiece(saver(f"{number}"), b"s", 0))
@@ -50,7 +50,7 @@ def test_many_savers_don_t_pile_up() -> None:
 
 def test_what_takes_more_than_one_turn_goes_on_behind_the_others() -> None:
     """Unless a node has asked for something else meanwhile."""
-    askers = Askers()
+    askers = SnapshotRequests()
     askers.add(SendPiece(saver("a"), b"s", 0))
     askers.add(SendChunk(PEER, b"s", 0))
     askers.put_off(saver("b"), b"s", 2**62)
@@ -59,7 +59,7 @@ def test_what_takes_more_than_one_turn_goes_on_behind_the_others() -> None:
 
 
 def test_what_could_not_be_done_yet_comes_first() -> None:
-    askers = Askers()
+    askers = SnapshotRequests()
     askers.add(SendPiece(saver("a"), b"", 0))
     asked = askers.take()
     askers.add(SendChunk(PEER, b"s", 0))

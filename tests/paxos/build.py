@@ -10,7 +10,7 @@ from replog.paxos.messages import Accept, AcceptedSlot, Message
 from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.replication.acceptor import Acceptor
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
 
@@ -48,11 +48,11 @@ def accept(slot: int, at: Ballot, value: bytes = b"v", chosen_through: int = 0) 
     return Accept(at, Slot(slot), checksum(value), value, Slot(chosen_through))
 
 
-def standing(start: Recovered | None = None, *, node: NodeId = N1) -> Standing:
-    return Standing(node, start or recovered())
+def standing(start: Recovered | None = None, *, node: NodeId = N1) -> LocalState:
+    return LocalState(node, start or recovered())
 
 
-def members(membership: Membership = THREE, node: NodeId = N1) -> tuple[Standing, Peers]:
+def members(membership: Membership = THREE, node: NodeId = N1) -> tuple[LocalState, Peers]:
     """What a node knows of itself and of the others when nothing has happened yet."""
     return standing(recovered(membership=membership), node=node), Peers(node, membership)
 

@@ -8,7 +8,7 @@ import msgspec
 
 from replog.paxos.ballot import Slot
 from replog.paxos.catch_up.requester import FROM_NOTHING_SLOTS_MAX
-from replog.paxos.catch_up.responder import Teacher
+from replog.paxos.catch_up.responder import CatchUpResponder
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
@@ -433,7 +433,7 @@ def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
     """M14: from memory, one piece at a time, and nothing that it did not ask for."""
     standing, peers = members(Membership(2, (N1,), (N2, N3)))
     turn, records = Outbox(N1), [record(slot, ballot(1)) for slot in range(1, 6)]
-    teacher = Teacher(PaxosOptions(piece_slots_max=2), turn, standing)
+    teacher = CatchUpResponder(PaxosOptions(piece_slots_max=2), turn, standing)
     teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
     teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
     teacher.on_learn_request(peers[N3], LearnRequest(Slot(5), Slot(9)))

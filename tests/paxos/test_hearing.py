@@ -6,7 +6,7 @@ import random
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from replog.paxos.leader.election import Election
-from replog.paxos.leader.failure_detector import QUARTERS, Hearing
+from replog.paxos.leader.failure_detector import QUARTERS, FailureDetector
 from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
@@ -18,9 +18,9 @@ LED = ballot(4, 2)
 """The ballot of n2, which this node follows."""
 
 
-def hearing() -> tuple[Hearing, Peers]:
+def hearing() -> tuple[FailureDetector, Peers]:
     standing, peers = members(FIVE)
-    return Hearing(PaxosOptions(), Outbox(N1), standing, peers), peers
+    return FailureDetector(PaxosOptions(), Outbox(N1), standing, peers), peers
 
 
 def follower() -> Election:

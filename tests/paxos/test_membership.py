@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 
 from replog.paxos.ballot import NodeId
-from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, Member, Membership, joined
+from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, Member, Membership, merge_member_info
 from replog.paxos.values import NO_OP, Batch, decode_membership, decode_value, encode_value
 
 
@@ -74,7 +74,7 @@ def test_what_is_told_anew_stands_in_the_place_of_what_was_known() -> None:
     """An address alone leaves the incarnation; whoever is no member any more is not described."""
     known = (Member(NodeId(1), "a:1", b"i"), Member(NodeId(2), "b:2"))
     told = (Member(NodeId(1), "c:3"), Member(NodeId(3)))
-    assert joined(known, told, {NodeId(1), NodeId(3)}) == (Member(NodeId(1), "c:3", b"i"),)
+    assert merge_member_info(known, told, {NodeId(1), NodeId(3)}) == (Member(NodeId(1), "c:3", b"i"),)
 
 
 def test_removed_are_the_ids_that_are_used_up() -> None:

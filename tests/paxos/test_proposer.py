@@ -9,7 +9,7 @@ from replog.paxos.effects import Refusal
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Nack, Prepare, Promise
 from replog.paxos.options import PaxosOptions
-from replog.paxos.replication.batcher import WaitingSubmissions
+from replog.paxos.replication.batcher import Batcher
 from replog.paxos.replication.proposer import Proposer, Role
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import NO_OP, Batch, decode_value, encode_value
@@ -18,10 +18,10 @@ from .build import FIVE, N1, N2, N3, N4, THREE, ballot, checksum, members, recor
 
 
 def proposer(
-    options: PaxosOptions | None = None, membership: Membership = THREE, waiting: WaitingSubmissions | None = None
+    options: PaxosOptions | None = None, membership: Membership = THREE, waiting: Batcher | None = None
 ) -> tuple[Proposer, Outbox]:
     turn, options = Outbox(N1), options or PaxosOptions()
-    waiting = WaitingSubmissions(options) if waiting is None else waiting
+    waiting = Batcher(options) if waiting is None else waiting
     return Proposer(options, turn, *members(membership), waiting, checksum), turn
 
 
@@ -30,7 +30,7 @@ def promise(*accepted: AcceptedSlot, chosen_through: int = 0, piece: int = 0, pi
 
 
 def leading(
-    options: PaxosOptions | None = None, membership: Membership = THREE, waiting: WaitingSubmissions | None = None
+    options: PaxosOptions | None = None, membership: Membership = THREE, waiting: Batcher | None = None
 ) -> tuple[Proposer, Outbox]:
     role, turn = proposer(options, membership, waiting)
     role.begin(ballot(1), Slot(1), 0.0)

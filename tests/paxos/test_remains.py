@@ -12,7 +12,7 @@ import pytest
 from crc32c import crc32c
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, ERA_ROUNDS, Ballot, NodeId, Slot
-from replog.paxos.disaster_recovery import Remains, has_quorum, judge, stranded
+from replog.paxos.disaster_recovery import SurvivingLog, has_quorum, judge, stranded
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, Batch, encode_value
@@ -88,9 +88,9 @@ class Past:
                 return
             acceptor.chosen_through += 1
 
-    def left(self, nodes: tuple[NodeId, ...]) -> list[Remains]:
+    def left(self, nodes: tuple[NodeId, ...]) -> list[SurvivingLog]:
         return [
-            Remains(
+            SurvivingLog(
                 node=node,
                 is_trusted=True,
                 chosen_through=Slot(self.acceptors[node].chosen_through),
@@ -153,9 +153,9 @@ def test_a_node_that_cant_trust_its_log_counts_as_lost() -> None:
     value = encode_value(Batch(0, [b"a"]))
     record = AcceptedSlot(Slot(1), Ballot(1, NodeId(1)), crc32c(value), value)
     remains = [
-        Remains(node=NodeId(1), is_trusted=True, chosen_through=BEFORE_LOG, accepted=()),
-        Remains(node=NodeId(2), is_trusted=True, chosen_through=BEFORE_LOG, accepted=()),
-        Remains(node=NodeId(3), is_trusted=False, chosen_through=BEFORE_LOG, accepted=(record,)),
+        SurvivingLog(node=NodeId(1), is_trusted=True, chosen_through=BEFORE_LOG, accepted=()),
+        SurvivingLog(node=NodeId(2), is_trusted=True, chosen_through=BEFORE_LOG, accepted=()),
+        SurvivingLog(node=NodeId(3), is_trusted=False, chosen_through=BEFORE_LOG, accepted=(record,)),
     ]
     assert judge(membership, remains).is_complete
     assert judge(membership, remains).open_slots == (record,)
@@ -170,13 +170,13 @@ def subsets(nodes: Iterable[NodeId]) -> Iterator[frozenset[NodeId]]:
 
 def changed(
     before: Membership, after: Membership, accepted_by: Collection[NodeId], went_on: Collection[NodeId]
-) -> list[Remains]:
+) -> list[SurvivingLog]:
     """Slot 1 is known to all, slot 2 changes the members, and some of the new voters have chosen slot 3 since."""
     change, command = encode_value(after), encode_value(Batch(0, [b"acknowledged"]))
     stop = AcceptedSlot(Slot(2), Ballot(1, NodeId(1)), crc32c(change), change)
     last = AcceptedSlot(Slot(3), Ballot(ERA_ROUNDS + 1, after.voters[0]), crc32c(command), command)
     return [
-        Remains(
+        SurvivingLog(
             node=node,
             is_trusted=True,
             chosen_through=Slot(2 if node in went_on else 1),
@@ -220,7 +220,7 @@ def test_a_witness_that_lacks_slots_of_no_log_is_no_help(floor: int, installed_t
     """W2: two of three are left, and may stand still for ever; what they have is all there."""
     one, two, three = map(NodeId, (1, 2, 3))
     membership = Membership(1, (one, two, three), described=(Member(three, is_witness=True),))
-    state = Remains(
+    state = SurvivingLog(
         node=one,
         is_trusted=True,
         chosen_through=Slot(90),
@@ -228,7 +228,7 @@ def test_a_witness_that_lacks_slots_of_no_log_is_no_help(floor: int, installed_t
         compacted_through=Slot(floor),
         installed_through=Slot(installed_through),
     )
-    witness = Remains(node=three, is_trusted=True, chosen_through=Slot(25), accepted=())
+    witness = SurvivingLog(node=three, is_trusted=True, chosen_through=Slot(25), accepted=())
     assert has_quorum([membership], [state, witness]) == goes_on
     assert stranded(membership, [state, witness]) == (set() if goes_on else {three})
     assert judge(membership, [state, witness]).is_complete

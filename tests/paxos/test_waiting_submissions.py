@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from replog.paxos.options import PaxosOptions
-from replog.paxos.replication.batcher import WaitingSubmissions
+from replog.paxos.replication.batcher import Batcher
 
 from .test_replica import Trio
 
 HOLD_S = 0.001
 
 
-def waiting(*batches: int, hold_s: float = HOLD_S) -> WaitingSubmissions:
+def waiting(*batches: int, hold_s: float = HOLD_S) -> Batcher:
     """What has cut batches of these sizes already."""
-    role = WaitingSubmissions(PaxosOptions(hold_s=hold_s))
+    role = Batcher(PaxosOptions(hold_s=hold_s))
     role.is_open = True
     for count in batches:
         add(role, count)
@@ -22,7 +22,7 @@ def waiting(*batches: int, hold_s: float = HOLD_S) -> WaitingSubmissions:
     return role
 
 
-def add(role: WaitingSubmissions, count: int) -> None:
+def add(role: Batcher, count: int) -> None:
     for _ in range(count):
         assert role.submit(b"x") is None
 

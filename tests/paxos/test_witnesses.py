@@ -12,9 +12,9 @@ from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
 from replog.paxos.reconfiguration.preflight import Preflight
-from replog.paxos.replication.batcher import WaitingSubmissions
+from replog.paxos.replication.batcher import Batcher
 from replog.paxos.replication.proposer import Proposer
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
 
@@ -27,7 +27,7 @@ LEARNING = Membership(2, (N1, N2), (N3,), N4, (Member(N3, is_witness=True),))
 
 def known(
     node: NodeId, *, own: int, floor: int = 0, membership: Membership = WITNESSED, **held: int
-) -> tuple[Standing, Peers]:
+) -> tuple[LocalState, Peers]:
     """What a node knows that has come to slot ``own``, where the others last said to have come to ``held``."""
     begun = recovered(membership=membership, chosen_through=own, compacted_through=floor)
     peers = Peers(node, membership)
@@ -38,10 +38,10 @@ def known(
     return standing(begun, node=node), peers
 
 
-def asked(standing: Standing, peers: Peers, *, barrier: int) -> Preflight:
+def asked(standing: LocalState, peers: Peers, *, barrier: int) -> Preflight:
     """What a leader looks at whose barrier stands there."""
     options, outbox = PaxosOptions(), Outbox(N1)
-    proposer = Proposer(options, outbox, standing, peers, WaitingSubmissions(options), checksum)
+    proposer = Proposer(options, outbox, standing, peers, Batcher(options), checksum)
     proposer.barrier_slot = Slot(barrier)
     return Preflight(options, standing, peers, proposer, None)  # type: ignore[arg-type]  # the election is not asked
 

@@ -31,7 +31,7 @@ from replog.sim.checkers.protocol import ProtocolChecker
 from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host, address_of
 from replog.sim.host.options import DiskWeather, HostOptions
-from replog.sim.network import Network, Weather
+from replog.sim.network import Network, NetworkFaultParameters
 from replog.sim.scheduler import World
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
@@ -48,7 +48,7 @@ class StageNetwork(Network):
     """Carries messages in a millisecond, unless a story says otherwise."""
 
     def __init__(self, world: World) -> None:
-        super().__init__(world, Weather(delay_s=0.001))
+        super().__init__(world, NetworkFaultParameters(delay_s=0.001))
         self.lost: set[tuple[str, Pair]] = set()
         self.holding: set[tuple[str, Pair]] = set()
         self.held: list[tuple[Pair, Message]] = []

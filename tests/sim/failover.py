@@ -19,7 +19,7 @@ from replog.sim.checkers.protocol import ProtocolChecker
 from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host
 from replog.sim.host.options import HostOptions
-from replog.sim.network import Network, Weather
+from replog.sim.network import Network, NetworkFaultParameters
 from replog.sim.scheduler import World
 from replog.sim.workload import RegisterWorkload
 
@@ -36,7 +36,7 @@ class Failover(NamedTuple):
 def crash_a_leader(seed: int, *, replicas: int, delay_s: float) -> Failover:
     """A quiet cluster with a settled leader; it is killed at a random moment."""
     world = World(seed)
-    network = Network(world, Weather(delay_s=delay_s))
+    network = Network(world, NetworkFaultParameters(delay_s=delay_s))
     membership = Membership(1, tuple(NodeId(n) for n in range(1, replicas + 1)))
     checker = ProtocolChecker(membership)
     options = HostOptions(paxos=PaxosOptions(), sessions=SessionOptions(), node=NodeOptions())

@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 
 if TYPE_CHECKING:
-    from replog.client.admin.status_poll import Sight
+    from replog.client.admin.status_poll import ClusterObservation
 
 
 def bundle(
@@ -62,7 +62,7 @@ def bundle(
         note(f"without {', '.join(silent)}, which did not answer.")
 
 
-async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Sight, dict[str, Any]]:
+async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:
     """Raises ``Unavailable`` if nobody answers."""
     from replog.cli.support.slow_slots_view import answered
     from replog.client.admin.status_poll import ask_part, look
@@ -72,7 +72,7 @@ async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[Sight, 
     return sight, await ask_part(addresses, "debug", timeout_s=timeout_s)
 
 
-def _report(sight: Sight) -> dict[str, Any]:
+def _report(sight: ClusterObservation) -> dict[str, Any]:
     from replog.client.admin.status_poll import report_fields
 
     return report_fields(sight.report)

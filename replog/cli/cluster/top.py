@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from rich.console import Group
 
-    from replog.client.admin.status_poll import Sight
+    from replog.client.admin.status_poll import ClusterObservation
 
 
 def top(
@@ -60,7 +60,7 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
             live.stop()
 
 
-def fields(sight: Sight) -> dict[str, Any]:
+def fields(sight: ClusterObservation) -> dict[str, Any]:
     """For ``--json``."""
     import attrs
 
@@ -77,13 +77,13 @@ def fields(sight: Sight) -> dict[str, Any]:
     return {**verdict, "nodes": activity, "members": members}
 
 
-def _answers_ms(sight: Sight) -> Mapping[str, float]:
+def _answers_ms(sight: ClusterObservation) -> Mapping[str, float]:
     """How long each one takes to answer the leader."""
     leader = sight.statuses.get(sight.report.leader or "")
     return leader.answers_ms if leader else {}
 
 
-def render(sight: Sight, *, width: int) -> Group:
+def render(sight: ClusterObservation, *, width: int) -> Group:
     """The verdict, and a row a node."""
     from rich.console import Group
 

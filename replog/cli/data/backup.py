@@ -18,7 +18,7 @@ from replog.wire.status import format_moment
 
 if TYPE_CHECKING:
     from replog.backup import BackupFacts
-    from replog.backup.retention import Shelved
+    from replog.backup.retention import StoredBackup
 
 
 def create(
@@ -198,7 +198,7 @@ def prune(
     return ExitCode.DAMAGED if damaged else ExitCode.OK
 
 
-def _in_folder(folder: Path) -> list[Shelved]:
+def _in_folder(folder: Path) -> list[StoredBackup]:
     """The newest first. Raises ``Refused`` if there is none."""
     from replog.backup.retention import shelved
 

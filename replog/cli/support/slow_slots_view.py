@@ -11,7 +11,7 @@ import trio
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import new_table, note, print_json, print_table, stdout_console
-from replog.client.admin.status_poll import Sight, look
+from replog.client.admin.status_poll import ClusterObservation, look
 from replog.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ _GIVEN_UP = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
 """On a narrow terminal, in this order; ``--json`` has them all."""
 
 
-def answered(sight: Sight) -> Sight:
+def answered(sight: ClusterObservation) -> ClusterObservation:
     """The same. Raises ``Unavailable`` if nobody has answered."""
     if not sight.statuses:
         error = Unavailable(f"no node says anything of itself: {sight.report.summary}.")
@@ -40,7 +40,7 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
     Raises ``Unavailable``.
     """
 
-    async def ask() -> Sight:
+    async def ask() -> ClusterObservation:
         return answered(await look(endpoints, timeout_s=timeout_s))
 
     found = [slot for status in trio.run(ask).statuses.values() for slot in status.slow]

@@ -21,7 +21,7 @@ from replog.wire.status import RestoredFrom, format_span
 
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
-from .quorum_analysis import Gap, Prospects, hearers, prospects_of
+from .quorum_analysis import Gap, QuorumAnalysis, hearers, prospects_of
 from .quorum_analysis import own_cluster as own_cluster
 
 
@@ -166,14 +166,14 @@ def _doubts(members: Sequence[MemberReport]) -> list[str]:
     return [f"{' and '.join(torn)} can't say whose state is right: no answer can be trusted"] if torn else []
 
 
-def _rival_histories(standing: Prospects) -> list[str]:
+def _rival_histories(standing: QuorumAnalysis) -> list[str]:
     return [
         f"{member.node} holds another history and knows {' and '.join(member.disowned)} by other directories"
         for member in standing.rivals
     ]
 
 
-def _reformatted_steps(standing: Prospects) -> list[str]:
+def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
     """Return the advice for a cluster that lost its quorum to reformatting. It replaces all other advice."""
     section = 'see "a majority was formatted again" in docs/OPERATING.md'
     if rivals := " and ".join(member.node for member in standing.rivals):
@@ -196,7 +196,7 @@ def _reformatted_steps(standing: Prospects) -> list[str]:
     ]
 
 
-def _verdict(standing: Prospects, doubts: list[str], troubles: list[str]) -> Verdict:
+def _verdict(standing: QuorumAnalysis, doubts: list[str], troubles: list[str]) -> Verdict:
     if standing.spare < 0:
         if not standing.is_hidden:
             return "no_quorum"
@@ -207,7 +207,7 @@ def _verdict(standing: Prospects, doubts: list[str], troubles: list[str]) -> Ver
     return "healthy" if is_whole and not troubles else "degraded"
 
 
-def _summary(standing: Prospects, doubts: list[str], troubles: list[str]) -> str:
+def _summary(standing: QuorumAnalysis, doubts: list[str], troubles: list[str]) -> str:
     if standing.is_hidden:
         whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} can't be asked from here"
         return f"{whole}, {_word(standing) or 'so nobody can say whether writes work'}"
@@ -230,14 +230,14 @@ def _summary(standing: Prospects, doubts: list[str], troubles: list[str]) -> str
     return ", ".join([*(part for part in parts if part), *doubts, *troubles])
 
 
-def _word(standing: Prospects) -> str:
+def _word(standing: QuorumAnalysis) -> str:
     """Who leads as members say, where no quorum is seen that follows it."""
     leader, says = standing.word
     whose = " and ".join("its own" if node == leader else f"{node}'s" for node in says)
     return f"{leader} leads, by {whose} word" if leader else ""
 
 
-def _what_works(standing: Prospects) -> str:
+def _what_works(standing: QuorumAnalysis) -> str:
     leader = standing.leader
     if leader is None:
         word = _word(standing)
@@ -251,7 +251,7 @@ def _what_works(standing: Prospects) -> str:
     return f"{leader.node} leads, writes OK"
 
 
-def _what_is_left(standing: Prospects) -> str:
+def _what_is_left(standing: QuorumAnalysis) -> str:
     if standing.total == 1:
         return "a lone voter survives no failure"
     if standing.spare == 0:
@@ -269,7 +269,7 @@ def _what_is_full(member: MemberReport) -> str:
     return "log has reached `[log] bytes_max`" if member.is_quota_full else "disk is full"
 
 
-def _troubles(standing: Prospects) -> list[str]:
+def _troubles(standing: QuorumAnalysis) -> list[str]:
     """What keeps a cluster whose voters are all up from being healthy."""
     members = standing.members
     up = [member for member in members if member.up]
@@ -302,7 +302,7 @@ def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
     return f"{member.node} is {lag:,} slots behind" if lag > LAG_SLOTS_MAX and member.is_voter else ""
 
 
-def _astray(standing: Prospects) -> Iterator[str]:
+def _astray(standing: QuorumAnalysis) -> Iterator[str]:
     """Members that hear the leader, and follow somebody else or nobody; one that is sent a state hears it late."""
     leader = standing.leader
     if leader is None:
@@ -314,7 +314,7 @@ def _astray(standing: Prospects) -> Iterator[str]:
             yield f"{member.node} follows {member.leader or 'nobody'}"
 
 
-def _lost_links(standing: Prospects) -> Iterator[tuple[str, str]]:
+def _lost_links(standing: QuorumAnalysis) -> Iterator[tuple[str, str]]:
     """Who does not hear whom, and why: a node that lacks all its links by itself, the others pair by pair."""
     up = [member.node for member in standing.members if member.up]
     lost = standing.reach.gaps
@@ -348,7 +348,7 @@ def _states(up: Sequence[MemberReport]) -> list[tuple[str, int, str]]:
     ]
 
 
-def _what_becomes_of_the_odd(standing: Prospects) -> str:
+def _what_becomes_of_the_odd(standing: QuorumAnalysis) -> str:
     """A node ends over its state only if a quorum holds another one."""
     seen, possible = agreeing(_states([member for member in standing.members if member.up and member.is_voter]))
     if seen >= standing.quorum:
@@ -364,7 +364,7 @@ def _what_becomes_of_the_odd(standing: Prospects) -> str:
     )
 
 
-def _strangers(standing: Prospects) -> list[str]:
+def _strangers(standing: QuorumAnalysis) -> list[str]:
     """Nodes of other clusters; they are no help to this one, whatever they are called."""
     if not standing.strangers:
         return []
@@ -395,7 +395,7 @@ def lag_of(member: MemberReport, members: Sequence[MemberReport]) -> int:
     return max(0, newest - (member.applied_through or 0))
 
 
-def _silent(standing: Prospects) -> list[MemberReport]:
+def _silent(standing: QuorumAnalysis) -> list[MemberReport]:
     """Of whom nothing is heard from here, nor by any other member."""
     nobodies = _nobodies(standing.members)
     return [
@@ -405,7 +405,7 @@ def _silent(standing: Prospects) -> list[MemberReport]:
     ]
 
 
-def _next_steps(standing: Prospects) -> list[str]:
+def _next_steps(standing: QuorumAnalysis) -> list[str]:
     members = standing.members
     silent = _silent(standing)
     hanging = [_label(member) for member in silent if member.problem == HANGS]
@@ -458,7 +458,7 @@ def _next_steps(standing: Prospects) -> list[str]:
     return [*steps, *_endpoint_steps(standing)]
 
 
-def _endpoint_steps(standing: Prospects) -> Iterator[str]:
+def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
     """Where addresses that were asked are none of this cluster's."""
     if nobodies := " and ".join(_nobodies(standing.members)):
         away = " or ".join(_away(standing.members))
@@ -470,7 +470,7 @@ def _endpoint_steps(standing: Prospects) -> Iterator[str]:
         yield "ask the endpoints of one cluster only; if they are, an address among the members is wrong."
 
 
-def _disk_steps(standing: Prospects, silent: Sequence[MemberReport]) -> Iterator[str]:
+def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Iterator[str]:
     """Where a disk is full or hangs, or a log or a process has reached what it may take."""
     members = standing.members
     if standing.spare < 0 and (stalled := [member.node for member in members if _is_stalled(member)]):

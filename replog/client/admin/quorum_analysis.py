@@ -64,7 +64,7 @@ def gaps(nodes: Sequence[str], links: Links) -> list[Gap]:
 
 
 @attrs.frozen
-class Reach:
+class Connectivity:
     """Voters that are up and vote, and which of them lack a link.
 
     Parameters
@@ -114,7 +114,7 @@ class Reach:
 
 
 @attrs.frozen
-class Prospects:
+class QuorumAnalysis:
     """Of the cluster's own members what can be expected.
 
     Parameters
@@ -126,7 +126,7 @@ class Prospects:
     members: Sequence[MemberReport]
     strangers: Sequence[MemberReport]
     total: int
-    reach: Reach
+    reach: Connectivity
     spare: int
     leader: MemberReport | None
 
@@ -222,10 +222,10 @@ def own_cluster(cluster_ids: Sequence[str]) -> str:
     return max(counts, key=lambda cluster_id: counts[cluster_id], default="")
 
 
-def prospects_of(members: Sequence[MemberReport], voter_count: int, cluster_id: str) -> Prospects:
+def prospects_of(members: Sequence[MemberReport], voter_count: int, cluster_id: str) -> QuorumAnalysis:
     own = [member for member in members if member.cluster_id in ("", cluster_id) and member.belongs]
     up = [member for member in own if member.up]
-    reach = Reach(
+    reach = Connectivity(
         voters=[member.node for member in up if can_vote(member)],
         servers=[member.node for member in up if can_vote(member) and _can_take_commands(member)],
         gaps=gaps(
@@ -234,7 +234,7 @@ def prospects_of(members: Sequence[MemberReport], voter_count: int, cluster_id: 
         quorum=voter_count // 2 + 1,
     )
     spare = reach.survives()
-    return Prospects(
+    return QuorumAnalysis(
         members=own,
         strangers=[member for member in members if member.cluster_id not in ("", cluster_id)],
         total=voter_count,

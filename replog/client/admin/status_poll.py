@@ -53,7 +53,7 @@ def _may_look_otherwise(member: MemberReport, members: Sequence[MemberReport]) -
 
 
 @attrs.frozen
-class Sight:
+class ClusterObservation:
     """A cluster at one moment: judged, and in its nodes' own words, by name."""
 
     report: ClusterReport
@@ -61,13 +61,17 @@ class Sight:
 
 
 async def look(
-    endpoints: Sequence[str], *, timeout_s: float, earlier: Sight | None = None, tls: TlsChoice | Credentials = None
-) -> Sight:
+    endpoints: Sequence[str],
+    *,
+    timeout_s: float,
+    earlier: ClusterObservation | None = None,
+    tls: TlsChoice | Credentials = None,
+) -> ClusterObservation:
     """One look for whoever looks again and again; ``earlier`` is the one before, to see who moves."""
     views = await _look(endpoints, timeout_s, tls)
     report = assemble(views, asked=len(endpoints), earlier=earlier.report if earlier else None)
     statuses = {view.node: view.status for view in views if view.status and view.cluster_id == report.cluster_id}
-    return Sight(report, statuses)
+    return ClusterObservation(report, statuses)
 
 
 def report_fields(report: ClusterReport) -> dict[str, Any]:

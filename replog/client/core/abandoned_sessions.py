@@ -21,7 +21,7 @@ from .retry import Retry
 from .session_identity import Identity
 
 
-class Leaving:
+class AbandonedSessions:
     """The sessions, oldest first, and when they are closed again; ``retry``: of their own, so that one which no node
     closes is in the way of no command."""
 

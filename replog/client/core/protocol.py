@@ -44,7 +44,7 @@ from .reads import Read, Reads
 from .session import ClientSession
 
 
-class Conversation:
+class ClientProtocol:
     """See the top of the module.
 
     Parameters

@@ -64,7 +64,7 @@ from replog.errors import (
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NOT_ALLOWED, NodeMessage, NotLeader, SlotTiming, Submit
 
-from .abandoned_sessions import Leaving
+from .abandoned_sessions import AbandonedSessions
 from .queues import Backlog, Pending, Place
 from .retry import Backoff, Resending, Retry
 from .session_identity import COMMAND_ENVELOPE_BYTES, Identity
@@ -79,7 +79,7 @@ class Callers:
     leaving: knows the sessions that came before.
     """
 
-    def __init__(self, wake: Callable[[Call], None], options: ClientOptions, leaving: Leaving) -> None:
+    def __init__(self, wake: Callable[[Call], None], options: ClientOptions, leaving: AbandonedSessions) -> None:
         self._wake = wake
         self._options = options
         self._backlog, self._pending, self._leaving = Backlog(), Pending(), leaving
@@ -107,7 +107,7 @@ class Callers:
 
     @property
     def is_barred(self) -> bool:
-        """Whether that will not go on: see ``Leaving``."""
+        """Whether that will not go on: see ``AbandonedSessions``."""
         return self._leaving.is_barred
 
     def add(self, call: Call) -> None:
@@ -202,7 +202,7 @@ class ClientSession(Callers):
     ) -> None:
         options = options or ClientOptions()
         backoff = partial(Backoff, options.retry_first_s, options.retry_max_s, random or random_module.Random())
-        super().__init__(wake, options, Leaving(Retry(backoff())))
+        super().__init__(wake, options, AbandonedSessions(Retry(backoff())))
         self._new_secret = new_secret
         self._resending, self._retry = Resending(), Retry(backoff())
         self.identity = Identity(new_secret(), is_timed=options.timing)

@@ -21,7 +21,7 @@ from replog.wire.principal import Principal
 
 from .certificate import Certificate, authority_end, read_certificate
 from .channel import TlsError
-from .handshake_scheduler import HandshakeTurns
+from .handshake_scheduler import HandshakeScheduler
 
 MODES: Final = ("off", "accept-both", "required")
 FOLDER_FILES: Final = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
@@ -166,7 +166,7 @@ class Credentials:
             self._files = self._read()
         except ConfigError as error:  # others write the files, one after the other
             raise error.passing() from error.__cause__
-        self.handshakes = HandshakeTurns()
+        self.handshakes = HandshakeScheduler()
 
     @property
     def own(self) -> Certificate:

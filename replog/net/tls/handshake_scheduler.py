@@ -26,7 +26,7 @@ class Shaking(Protocol):
     def peer_address(self) -> str: ...
 
 
-class HandshakeTurns:
+class HandshakeScheduler:
     """Of all links with the same credentials."""
 
     def __init__(self) -> None:

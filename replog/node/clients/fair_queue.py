@@ -30,7 +30,7 @@ class _Line(Generic[_T]):
         self.credit = TURN_COST
 
 
-class Turns(Generic[_T]):
+class FairQueue(Generic[_T]):
     """A queue for each of those that something is of."""
 
     def __init__(self) -> None:

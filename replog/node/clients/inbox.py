@@ -13,8 +13,8 @@ from collections.abc import Callable, Hashable
 from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened
 from replog.wire.client_messages import ChangeMembersRequest, ClientMessage, Query, Submit
 
-from .fair_queue import Turns
-from .quotas import Kept
+from .fair_queue import FairQueue
+from .quotas import MemoryQuota
 from .reads import size_of_requests
 
 ClientEvent = ClientOpened | ClientMessages | ClientClosed
@@ -32,9 +32,9 @@ _MEMBER_BYTES = 512
 class ClientInbox:
     """See the top of the module; ``kept`` counts what waits."""
 
-    def __init__(self, kept: Kept) -> None:
+    def __init__(self, kept: MemoryQuota) -> None:
         self._kept = kept
-        self.waiting: Turns[_Waiting] = Turns()
+        self.waiting: FairQueue[_Waiting] = FairQueue()
         """Not to be changed from outside."""
         self.tenants: dict[int, Hashable] = {}
         """Whose share each link takes from (``access.Caller``); not to be changed from outside."""

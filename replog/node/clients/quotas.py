@@ -13,7 +13,7 @@ BURST_S: Final = 1.0
 _TENANTS_MAX: Final = 4096
 
 
-class Kept:
+class MemoryQuota:
     """What is kept of what clients ask until it is done, by tenant (``access.Caller``).
 
     Nobody may have more than is still free. So one who sends more than is done has half of all, two have a third each,

@@ -19,8 +19,8 @@ from replog.node.interface.client_link import ClientLink, NodePosition
 from replog.paxos.effects import ReadReady, Refusal
 from replog.wire.client_messages import NodeMessage, Query, QueryAnswers, QueryRefused
 
-from .fair_queue import Turns
-from .quotas import Kept
+from .fair_queue import FairQueue
+from .quotas import MemoryQuota
 from .refusals import REASONS
 
 ANSWERS_BYTES_MAX = 4 * 2**20
@@ -76,13 +76,13 @@ class ClientReads:
     kept: counts what they take.
     """
 
-    def __init__(self, position: NodePosition, speaker: Speaker, kept: Kept) -> None:
+    def __init__(self, position: NodePosition, speaker: Speaker, kept: MemoryQuota) -> None:
         self._position = position
         self._speaker = speaker
         self._kept = kept
         self._asked: dict[int, _Asked] = {}
         self._waiting: list[ReadReady] = []
-        self._due: Turns[_Asked] = Turns()
+        self._due: FairQueue[_Asked] = FairQueue()
         self._held: dict[ClientLink, deque[_Asked]] = {}
         """Of links that are full. Once one has room its reads are due, one behind the other: nobody else's turn passes
         with looking at them."""

@@ -27,10 +27,10 @@ from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 
-from .quotas import Kept
+from .quotas import MemoryQuota
 from .reads import ClientReads
 from .refusals import REASONS
-from .subscriptions import Followers
+from .subscriptions import Subscriptions
 
 _T = TypeVar("_T")
 
@@ -76,7 +76,9 @@ class _Outbox:
 class Clients:
     """All clients of one node; every call is synchronous and on the event loop's thread."""
 
-    def __init__(self, position: NodePosition, log: EventLog, kept: Kept, clients_bytes_max: int = 48 * 2**20) -> None:
+    def __init__(
+        self, position: NodePosition, log: EventLog, kept: MemoryQuota, clients_bytes_max: int = 48 * 2**20
+    ) -> None:
         self._position = position
         self._clients_bytes_max = clients_bytes_max
         self._log = log
@@ -89,7 +91,7 @@ class Clients:
         self._talking: dict[ClientLink, _Outbox] = {}
         self._told_not_leader: dict[ClientLink, None] = {}
         self.reads = ClientReads(position, self, kept)
-        self.followers = Followers(position, self)
+        self.followers = Subscriptions(position, self)
         self._heard: dict[ClientLink, tuple[int, float]] = {}
 
     # --- who is there ---

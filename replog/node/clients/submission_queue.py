@@ -20,8 +20,8 @@ from replog.node.interface.authorization import Caller
 from replog.paxos.replica import Replica
 from replog.wire.client_messages import Submit
 
-from .fair_queue import Turns
-from .quotas import Kept
+from .fair_queue import FairQueue
+from .quotas import MemoryQuota
 
 ROUND_S: Final = 0.01
 """What a round should take."""
@@ -40,14 +40,14 @@ Give = Callable[[Caller, Submit, Submission], None]
 """Hands a submission to the core, and tells its client what comes of that."""
 
 
-class Intake:
+class SubmissionQueue:
     """See the top of the module."""
 
-    def __init__(self, replica: Replica, kept: Kept, give: Give) -> None:
+    def __init__(self, replica: Replica, kept: MemoryQuota, give: Give) -> None:
         self._replica = replica
         self._kept = kept
         self._give = give
-        self._turns: Turns[tuple[Caller, Submit, Submission, int]] = Turns()
+        self._turns: FairQueue[tuple[Caller, Submit, Submission, int]] = FairQueue()
         self._round_cost = _ROUND_COST_FIRST
         self._left = self._round_cost
         """Of the round."""

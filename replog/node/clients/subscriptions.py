@@ -20,7 +20,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NodeMessage, NotLeader, RequestRefused
 
-from .fair_queue import TURN_COST, Turns
+from .fair_queue import TURN_COST, FairQueue
 
 _T = TypeVar("_T")
 
@@ -43,7 +43,7 @@ class Speaker(Protocol):
 
 
 @attrs.define(eq=False)
-class _Following:
+class _Subscription:
     """A client that reads the log as it grows."""
 
     tenant: Hashable
@@ -55,17 +55,17 @@ class _Following:
     is_sent_away: bool = False
 
 
-class Followers:
+class Subscriptions:
     """All followers of one node's log."""
 
     def __init__(self, position: NodePosition, speaker: Speaker) -> None:
         self._position = position
         self._speaker = speaker
-        self._following: dict[ClientLink, _Following] = {}
-        self._behind: dict[ClientLink, _Following] = {}
+        self._following: dict[ClientLink, _Subscription] = {}
+        self._behind: dict[ClientLink, _Subscription] = {}
         """Those that may lack something: everybody when more has been applied, and whoever gives credit."""
         self._looked_through = Slot(0)
-        self._due: Turns[ClientLink] = Turns()
+        self._due: FairQueue[ClientLink] = FairQueue()
         """Those that can be sent something, once each."""
         self._leaderless_since_s: float | None = None
         """When a leader was last known, since somebody follows."""
@@ -82,7 +82,7 @@ class Followers:
         following = self._following.get(caller.link)
         if following is None:
             first, credit = Slot(max(1, message.from_slot)), min(message.credit, credit_max)
-            following = self._following[caller.link] = _Following(caller.tenant, first, credit)
+            following = self._following[caller.link] = _Subscription(caller.tenant, first, credit)
             self.are_any = True
         else:
             following.credit = min(following.credit + message.credit, credit_max)
@@ -131,14 +131,14 @@ class Followers:
                 following.is_sent_away = True
                 self._speaker.say(link, NotLeader(*self._position.leader_address()))
 
-    def _last(self, following: _Following) -> Slot:
+    def _last(self, following: _Subscription) -> Slot:
         """What it may be sent at the moment ends here."""
         return Slot(min(self._position.applied_through, following.next_slot + following.credit - 1))
 
-    def _lacks(self, link: ClientLink, following: _Following) -> bool:
+    def _lacks(self, link: ClientLink, following: _Subscription) -> bool:
         return following.next_slot <= self._last(following) and not link.unsent_bytes
 
-    def _feed(self, link: ClientLink, following: _Following, read_log: ReadLog) -> int:
+    def _feed(self, link: ClientLink, following: _Subscription, read_log: ReadLog) -> int:
         """Returns how many bytes of the log were sent."""
         last = self._last(following)
         if following.next_slot > last or link.unsent_bytes:

@@ -39,7 +39,7 @@ SHORT_TURN_S: Final = 0.002
 """In the place of ``turn_s_max`` until what has gathered is applied."""
 
 
-class Gathering:
+class ApplyDelay:
     """See the top of the module.
 
     Parameters
@@ -93,7 +93,7 @@ COUNTED = (
 ReadLog = Callable[[Slot, Slot, int], list[AcceptedSlot]]
 
 
-class Applying:
+class ApplyQueue:
     """What is released and not applied yet, and the Applier it goes to.
 
     Parameters
@@ -114,7 +114,7 @@ class Applying:
         self._standing = replica.standing
         self._options = options
         self._are_reads_ready = clients.reads.are_ready
-        self._gathering = Gathering(replica, clients.links, options.gather_s)
+        self._gathering = ApplyDelay(replica, clients.links, options.gather_s)
         self._now_s = 0.0
         self.deadline_s = math.inf
         """When the slots that gather are due; infinite: none does."""

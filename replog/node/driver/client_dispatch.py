@@ -17,10 +17,10 @@ from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, Submission
 from replog.node.clients.audit import Audit
 from replog.node.clients.inbox import ClientEvent, ClientInbox
-from replog.node.clients.quotas import Kept, Rates
+from replog.node.clients.quotas import MemoryQuota, Rates
 from replog.node.clients.refusals import REASONS, lacking, refusal_of
 from replog.node.clients.registry import Clients
-from replog.node.clients.submission_queue import Intake
+from replog.node.clients.submission_queue import SubmissionQueue
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
@@ -55,7 +55,7 @@ from replog.wire.client_messages import (
     admit,
 )
 
-from .peer_handler import Following
+from .peer_handler import PeerHandler
 
 HAND_OVER_INTERVAL_S = 1.0
 """At somebody's word a node hands over so often at most: each time costs all clients an election's moment."""
@@ -64,7 +64,7 @@ _LOOKS_AT_THE_CLOCK_EVERY = 4
 _TOO_FAST = "{} asks for more than tenant_commands_per_s_max or tenant_bytes_per_s_max of [node] lets it; send less"
 
 
-class Serving:
+class ClientDispatcher:
     """All clients' messages.
 
     Parameters
@@ -76,14 +76,14 @@ class Serving:
     def __init__(
         self,
         replica: Replica,
-        following: Following,
+        following: PeerHandler,
         clients: Clients,
         client_port: ClientPort,
         jobs: StateJobs,
         options: NodeOptions,
         status: Callable[[str], bytes],
         log: EventLog,
-        kept: Kept,
+        kept: MemoryQuota,
     ) -> None:
         self._replica = replica
         self._following = following
@@ -97,7 +97,7 @@ class Serving:
         self._kept = kept
         self._audit = Audit(log)
         self._rates = Rates(options.tenant_commands_per_s_max, options.tenant_bytes_per_s_max)
-        self._intake = Intake(replica, kept, self._give)
+        self._intake = SubmissionQueue(replica, kept, self._give)
         self._handed_over_s = -math.inf
         self._inbox = ClientInbox(kept)
         self._callers: dict[int, Caller] = {}

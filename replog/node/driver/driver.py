@@ -31,7 +31,7 @@ from replog.apply.applier import Applier
 from replog.apply.metadata import Restored
 from replog.errors import Damaged, MemberRemoved, StateDiverged
 from replog.node.clients.queries import answer_query
-from replog.node.clients.quotas import Kept
+from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.event_log import EventLog
 from replog.node.interface.events import (
@@ -72,11 +72,11 @@ from replog.paxos.replica import Replica
 from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import MembersChanged
 
-from .apply_queue import Applying
-from .client_dispatch import Serving
+from .apply_queue import ApplyQueue
+from .client_dispatch import ClientDispatcher
 from .identity_check import IdentityCheck
-from .peer_handler import Following, SilentLinks
-from .peer_sender import Sending
+from .peer_handler import PeerHandler, SilentLinks
+from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
 
 _WARNINGS = frozenset(
@@ -93,7 +93,9 @@ _WARNINGS = frozenset(
 )
 
 
-def on_notice(notice: Notice, log: EventLog, clients: Clients, silent_links: SilentLinks, following: Following) -> None:
+def on_notice(
+    notice: Notice, log: EventLog, clients: Clients, silent_links: SilentLinks, following: PeerHandler
+) -> None:
     """Log it; clients are told what concerns them; a silent peer is a person's business only if its link is dead.
 
     Raises ``StateDiverged`` and ``MemberRemoved``: this node must not go on, or need not.
@@ -165,15 +167,15 @@ class Driver:
         self.options = options
         self.replica = replica
         self.jobs = StateJobs(state_store, options, self, now_s, log)
-        self.sending = Sending(replica, ports.peers, options)
-        self.following = Following(replica, seeds, ports.peers, self.sending)
+        self.sending = PeerSender(replica, ports.peers, options)
+        self.following = PeerHandler(replica, seeds, ports.peers, self.sending)
         self.times = SlotTimes(self, stopwatch)
-        kept = Kept(options.inbox_bytes_max, options.inbox_submissions_max)
+        kept = MemoryQuota(options.inbox_bytes_max, options.inbox_submissions_max)
         self.clients = Clients(self, log, kept, options.clients_bytes_max)
-        self.applying = Applying(make_applier, replica, options, self.clients)
+        self.applying = ApplyQueue(make_applier, replica, options, self.clients)
         self.applier = self.applying.applier
         self.identity_check = IdentityCheck(replica, self.following.reach, ports.log, log, lambda: self.genesis, now_s)
-        self.serving = Serving(
+        self.serving = ClientDispatcher(
             replica, self.following, self.clients, ports.clients, self.jobs, options, status, log, kept
         )
         self._log_port = ports.log

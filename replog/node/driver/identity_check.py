@@ -18,7 +18,7 @@ from typing import Final
 import attrs
 
 from replog.node.event_log import EventLog
-from replog.node.interface.address_book import Reach
+from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.node.interface.ports import LogPort
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
@@ -57,7 +57,7 @@ class IdentityCheck:
     def __init__(
         self,
         replica: Replica,
-        reach: Reach,
+        reach: AddressBook,
         log_port: LogPort,
         log: EventLog,
         genesis: Callable[[], bytes],

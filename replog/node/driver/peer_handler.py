@@ -22,17 +22,17 @@ from typing import NamedTuple
 
 from replog.errors import SetBack
 from replog.node.event_log import EventLog
-from replog.node.interface.address_book import Reach
+from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered
 from replog.node.interface.ports import PeerPort
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name
 from replog.paxos.effects import NoChange, NoChangeCode
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, INCARNATION_BYTES_MAX, Member
 from replog.paxos.replica import Replica
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.wire.addresses import split_address
 
-from .peer_sender import Sending
+from .peer_sender import PeerSender
 
 
 def why_impossible(asked: ChangeMembers) -> str:
@@ -54,26 +54,26 @@ def why_impossible(asked: ChangeMembers) -> str:
     return ""
 
 
-class Doubt(NamedTuple):
+class SuspectedRollback(NamedTuple):
     """What this node had when it last could say anything to a peer that remembers more, and when the peer said so last,
     in monotonic seconds."""
 
-    had: Memory
+    had: Watermark
     at_s: float
 
 
-class Following:
+class PeerHandler:
     """One node's members, as its driver sees them."""
 
-    def __init__(self, replica: Replica, seeds: Mapping[NodeId, str], peers: PeerPort, sending: Sending) -> None:
+    def __init__(self, replica: Replica, seeds: Mapping[NodeId, str], peers: PeerPort, sending: PeerSender) -> None:
         self._replica = replica
         self._peers = peers
         self._sending = sending
-        self.reach = Reach(replica.node, seeds, replica.membership)
+        self.reach = AddressBook(replica.node, seeds, replica.membership)
         self._found = replica.memory
         """With what this life began."""
         self._greeted: set[NodeId] = set()
-        self.doubts: dict[NodeId, Doubt] = {}
+        self.doubts: dict[NodeId, SuspectedRollback] = {}
         """By who remembers more of this node than it had. Until each was asked at home this node votes for nothing, and
         hears nobody: what it was taught would hide what it has forgotten (P9)."""
         self._tell()
@@ -124,7 +124,7 @@ class Following:
                 del self.doubts[event.peer]
                 self._replica.on_doubted(is_doubted=bool(self.doubts))
 
-    def _check(self, had: Memory, peer: NodeId, remembered: Memory) -> None:
+    def _check(self, had: Watermark, peer: NodeId, remembered: Watermark) -> None:
         if lack := had.lack_of(remembered):
             raise SetBack(
                 f"{node_name(self._replica.node)} has forgotten what {node_name(peer)} heard from it: {lack}. So "
@@ -143,7 +143,7 @@ class Following:
         if event.is_proved:
             self._check(had, event.peer, event.remembered)
         elif had.lack_of(event.remembered):
-            self.doubts[event.peer] = Doubt(had, now_s)
+            self.doubts[event.peer] = SuspectedRollback(had, now_s)
         self._replica.on_doubted(is_doubted=bool(self.doubts))
         self._sending.connected.add(event.peer)
         self._replica.on_link_opened(event.peer)

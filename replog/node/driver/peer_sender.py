@@ -140,7 +140,7 @@ class Thrifty:
 LONE_COMMAND_BYTES = 512
 
 
-class Sending:
+class PeerSender:
     """One frame a peer and turn."""
 
     def __init__(self, replica: Replica, peers: PeerPort, options: NodeOptions) -> None:

@@ -25,7 +25,7 @@ from replog.paxos.replica import Replica
 from replog.wire.client_messages import SlotTiming
 from replog.wire.status import SlowSlot
 
-from .client_dispatch import Serving
+from .client_dispatch import ClientDispatcher
 
 STAGES: Final = ("queue", "log_write", "quorum", "apply")
 COUNTED_AT_ONCE: Final = 64
@@ -73,7 +73,7 @@ class Timed(Protocol):
 
     replica: Replica
     clients: Clients
-    serving: Serving
+    serving: ClientDispatcher
 
     @property
     def applied_through(self) -> Slot: ...

@@ -28,7 +28,7 @@ SECOND_S: Final = 1.0
 
 
 @attrs.frozen
-class Way:
+class Route:
     """How a link to another node comes about.
 
     Parameters
@@ -41,7 +41,7 @@ class Way:
     patience_s: float = 0.0
 
 
-class Reach:
+class AddressBook:
     """One node's view of where the others are.
 
     Parameters
@@ -87,14 +87,14 @@ class Reach:
         named = [node for node in self.seeds if node in members]
         return [*named, *(node for node in members if node not in self.seeds)]
 
-    def _ways(self) -> dict[NodeId, Way]:
+    def _ways(self) -> dict[NodeId, Route]:
         unused_from = self._membership.unused_from
         may_have_joined = [node for node in self.seeds if node >= unused_from]  # a lower id was removed
         found = {}
         for node in (*self.addresses, *may_have_joined):
             addresses = dict.fromkeys(filter(None, (self.addresses.get(node), self.seeds.get(node))))
             if addresses and node != self._node:
-                found[node] = Way(tuple(addresses), 0.0 if node > self._node else SECOND_S)
+                found[node] = Route(tuple(addresses), 0.0 if node > self._node else SECOND_S)
         return found
 
     def refusal_of(self, peer: NodeId, incarnation: bytes, version: int = 0) -> str:

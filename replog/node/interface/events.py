@@ -14,7 +14,7 @@ import msgspec
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Member
 from replog.paxos.messages import AcceptedSlot, Message
-from replog.paxos.watermark import NO_MEMORY, Memory
+from replog.paxos.watermark import NO_MEMORY, Watermark
 from replog.wire.client_messages import ClientMessage
 
 from .authorization import ALL_ROLES, Role
@@ -26,7 +26,7 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     ``is_proved``: by nobody else, as its certificate shows."""
 
     peer: NodeId
-    remembered: Memory = NO_MEMORY
+    remembered: Watermark = NO_MEMORY
     is_proved: bool = False
 
 
@@ -34,7 +34,7 @@ class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     """A peer was asked at home what this node once had, by its own words; for ``uptime_s`` it has been running."""
 
     peer: NodeId
-    memory: Memory
+    memory: Watermark
     uptime_s: float
 
 

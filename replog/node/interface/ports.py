@@ -17,7 +17,7 @@ from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot, Message
 
-from .address_book import Way
+from .address_book import Route
 from .client_link import ClientLink
 from .jobs import Job
 
@@ -69,7 +69,7 @@ class PeerPort(Protocol):
     def reset(self, peer: NodeId) -> None:
         """Close the link to this peer, whatever the other end says or does: ``PeerClosed``. It is made anew."""
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         """Keep links to these from here on. To others none is begun; one that stands lasts until an end closes it."""
 
 

@@ -58,7 +58,7 @@ def _json(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":"), default=str).encode()
 
 
-class Shown:
+class AdminSource:
     """What the admin listener shows; satisfies ``admin.listener.Source``.
 
     Parameters

@@ -28,7 +28,7 @@ from replog.storage.log.writer import WriterStatistics
 
 from .node_view import Observed
 from .prometheus import Family, Kind, One
-from .sampler import Pulse
+from .sampler import Sampler
 from .status import RELEASE, answer_times, slots_behind
 
 WATCHED_EVENTS: Final = ("slot_damaged", "damage_repaired", "stepped_down", "disk_stalled", "turn_took_long")
@@ -55,7 +55,7 @@ class Look:
         self.bytes_max: int | None = node.config.log.bytes_max
         self.links_open: int = len(node.transport.places)
         self.credentials: Credentials | None = node.transport.trust.credentials
-        self.pulse: Pulse = node.pulse
+        self.pulse: Sampler = node.pulse
         self.uptime_s: float = node.uptime_s
         self.turns_s: float = node.long_turns.total_s
         self.storage_bytes: Mapping[str, int] = {

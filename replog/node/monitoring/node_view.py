@@ -9,13 +9,13 @@ from typing import Protocol
 
 from replog.apply.applier import Applier
 from replog.node.event_log import EventMemory
-from replog.node.runtime.link_handler import Doors
+from replog.node.runtime.link_handler import LinkHandler
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId
 from replog.storage.log.interface import Identity
 from replog.wire.status import NodeStatus
 
-from .sampler import Measured, Pulse
+from .sampler import Measured, Sampler
 
 
 class Observed(Measured, Protocol):
@@ -26,9 +26,9 @@ class Observed(Measured, Protocol):
     address: str
     admin_address: str
     log: EventMemory
-    doors: Doors
+    doors: LinkHandler
     transport: Transport
-    pulse: Pulse
+    pulse: Sampler
 
     @property
     def applier(self) -> Applier: ...

@@ -73,7 +73,7 @@ class _Counts:
     stages_us: tuple[int, ...]
 
 
-class Pulse:
+class Sampler:
     """One node's, as long as it lives."""
 
     def __init__(self, node: Measured) -> None:

@@ -22,7 +22,7 @@ from replog.errors import StorageError
 from replog.node.clients.queries import checked
 from replog.node.driver.apply_queue import COUNTED
 from replog.node.event_log import EventLog
-from replog.node.interface.address_book import Way
+from replog.node.interface.address_book import Route
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.jobs import Job
 from replog.node.interface.ports import ClientPort, LogPort, PeerPort, Ports, StatePort
@@ -40,7 +40,7 @@ from .redaction import Contents
 _T = TypeVar("_T")
 
 
-class Around(TypedDict):
+class DriverDependencies(TypedDict):
     """What a ``Driver`` is made with and calls."""
 
     make_applier: Callable[[], Applier]
@@ -73,7 +73,7 @@ class Tape(Protocol):
         hide: makes of an answer what is noted.
         """
 
-    def seen(self, sight: Sight, look: Callable[[], int]) -> int:
+    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
         """What something that changes by itself is at this moment."""
 
     def reading(self, clock: Callable[[], float]) -> float:
@@ -84,17 +84,17 @@ class Tape(Protocol):
 
 
 @attrs.define
-class Sight:
+class WatchedValue:
     """Something that changes by itself, and what it was when it was looked at last."""
 
     name: str
     value: int | None = None
 
 
-def fenced(tape: Tape, around: Around) -> Around:
+def fenced(tape: Tape, around: DriverDependencies) -> DriverDependencies:
     """The same, with the fence in between."""
     ports = around["ports"]
-    return Around(
+    return DriverDependencies(
         make_applier=lambda: cast(Applier, _Applier(tape, around["make_applier"])),
         state_store=cast(StateStore, _Store(tape, around["state_store"])),
         ports=Ports(
@@ -168,7 +168,7 @@ class _Peers:
 
     tape: Tape
     inner: PeerPort
-    received: dict[NodeId, Sight] = attrs.field(factory=dict)
+    received: dict[NodeId, WatchedValue] = attrs.field(factory=dict)
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
         tape, contents = self.tape, self.tape.contents
@@ -177,13 +177,13 @@ class _Peers:
         tape.call(line, None, lambda: self.inner.send(peer, messages))
 
     def bytes_received(self, peer: NodeId) -> int:
-        sight = self.received.setdefault(peer, Sight(f"bytes received from {node_name(peer)}"))
+        sight = self.received.setdefault(peer, WatchedValue(f"bytes received from {node_name(peer)}"))
         return self.tape.seen(sight, lambda: self.inner.bytes_received(peer))
 
     def reset(self, peer: NodeId) -> None:
         self.tape.call(f"closes the link to {node_name(peer)}", None, lambda: self.inner.reset(peer))
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         told = ", ".join(f"{node_name(peer)} at {' or '.join(way.addresses)}" for peer, way in ways.items())
         self.tape.call(f"keeps links to {told or 'nobody'}", None, lambda: self.inner.follow(ways))
 
@@ -220,9 +220,9 @@ class _Link:
         self.number = client
         self.write_buffer_bytes_max = facts.write_buffer_bytes_max
         self.peer_address = facts.peer_address
-        self._received = Sight(f"bytes received from client {client}")
-        self._closed = Sight(f"client {client} is closed")
-        self._unsent = Sight(f"bytes unsent to client {client}")
+        self._received = WatchedValue(f"bytes received from client {client}")
+        self._closed = WatchedValue(f"client {client} is closed")
+        self._unsent = WatchedValue(f"bytes unsent to client {client}")
 
     @property
     def bytes_received(self) -> int:
@@ -249,8 +249,8 @@ class _Store:
     def __init__(self, tape: Tape, inner: StateStore) -> None:
         self._tape = tape
         self._inner = inner
-        self._durable = Sight("the stored state is durable through")
-        self._installed = Sight("the stored state was received at")
+        self._durable = WatchedValue("the stored state is durable through")
+        self._installed = WatchedValue("the stored state was received at")
 
     @property
     def durable_through(self) -> int:
@@ -302,10 +302,10 @@ class _Applier:
         self.genesis = begun.genesis
         self.restored = begun.restored
         self.is_inside_slot = False
-        self._unflushed = Sight("unflushed keys")
-        self._durable = Sight("the state is durable through")
-        self._flushed = Sight("everything is on the disk")
-        self._failed = Sight("the state has failed")
+        self._unflushed = WatchedValue("unflushed keys")
+        self._durable = WatchedValue("the state is durable through")
+        self._flushed = WatchedValue("everything is on the disk")
+        self._failed = WatchedValue("the state has failed")
 
     def __getattr__(self, name: str) -> Any:
         assert name in COUNTED or not self._tape.is_driver_asking, f"the driver goes by {name}, which is in no record"

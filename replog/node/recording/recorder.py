@@ -54,7 +54,7 @@ from .format import (
     Turn,
     encode_frame,
 )
-from .interceptors import Around, Sight, fenced
+from .interceptors import DriverDependencies, WatchedValue, fenced
 from .redaction import Contents
 
 log = Logger(__name__)
@@ -104,7 +104,7 @@ class Recorder:
         self._is_calling = False
         self._over_at = 0
 
-    def around(self, node: NodeId, around: Around) -> Around:
+    def around(self, node: NodeId, around: DriverDependencies) -> DriverDependencies:
         """With a fence that tells this tape."""
         self.node = node
         self._files.log = SteadyLog(log.bind(node=node_name(node)))
@@ -202,7 +202,7 @@ class Recorder:
         self._entries.append(Call(line, msgspec.Raw(_encode(hide(answer)))))
         return answer
 
-    def seen(self, sight: Sight, look: Callable[[], int]) -> int:
+    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
         """Noted where it differs from what was seen before."""
         value = int(look())
         if self._is_inside and value != sight.value:

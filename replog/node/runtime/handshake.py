@@ -33,7 +33,7 @@ class PeerMemory(Protocol):
     def note_genesis(self, genesis: bytes) -> None: ...
 
 
-class Admission:
+class Handshake:
     """The door of one node."""
 
     def __init__(

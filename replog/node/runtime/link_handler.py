@@ -30,13 +30,13 @@ from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX
 from replog.paxos.messages import Message
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import ClientMessage, Pong
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
 
-from .handshake import Admission
+from .handshake import Handshake
 
 _BUSY_WORD_INTERVAL_S = 0.1
 
@@ -57,19 +57,19 @@ class Inside(Protocol):
     def put_at_once(self, event: Event) -> None: ...
 
 
-class Doors:
+class LinkHandler:
     """Satisfies ``links.Handler`` and ``ports.ClientPort``."""
 
     def __init__(self, node: Inside) -> None:
         self._node = node
-        self.admission: Admission
+        self.admission: Handshake
         self._horizon: Horizon
         self._genesis = b""
         self._clients: dict[int, Link] = {}
         self._clients_met = 0
         self._held_up: dict[int, trio.Event] = {}
 
-    def open(self, admission: Admission) -> None:
+    def open(self, admission: Handshake) -> None:
         """From here on somebody may knock."""
         self.admission = admission
         self._note_genesis()
@@ -88,7 +88,7 @@ class Doors:
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
         return self.admission.welcome(refusal, principal, node)
 
-    def on_peer_opened(self, peer: NodeId, remembered: Memory, *, is_proved: bool) -> None:
+    def on_peer_opened(self, peer: NodeId, remembered: Watermark, *, is_proved: bool) -> None:
         self._node.log.info("peer_connected", peer=node_name(peer))
         self._node.put(PeerOpened(peer, remembered, is_proved))
 

@@ -20,7 +20,7 @@ from replog.node.driver.driver import Driver
 from replog.node.event_log import EventLog
 from replog.node.interface.events import Event, Remembered
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.wire.client_messages import Status
 from replog.wire.codec import FrameError
 from replog.wire.status import decode_status
@@ -45,7 +45,7 @@ class Asking(Protocol):
     def put_at_once(self, event: Event) -> None: ...
 
 
-class Recollections:
+class RollbackCheck:
     """Of one node: all who doubt its memory are asked at once."""
 
     def __init__(self, node: Asking, ask: Ask) -> None:
@@ -99,5 +99,5 @@ class Recollections:
             return None
         if status.node != node_name(peer):
             return None
-        memory = Memory(Slot(status.heard.get(own, BEFORE_LOG)), promise, replica.standing.incarnation)
+        memory = Watermark(Slot(status.heard.get(own, BEFORE_LOG)), promise, replica.standing.incarnation)
         return Remembered(peer, memory, status.uptime_s)

@@ -27,7 +27,7 @@ class _Step(NamedTuple):
     """``Peer.asked_round`` then: what had been sent by then may be on its way for long."""
 
 
-class CatchingUp:
+class LogRetention:
     """Each node is looked at when the log is to be shortened.
 
     ``idle_max_s``: so long the log is kept for a node whose link is closed.

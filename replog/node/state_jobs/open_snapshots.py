@@ -42,7 +42,7 @@ class _Kept:
             self.fetched_at_s = now_s
 
 
-class KeptSnapshots:
+class OpenSnapshots:
     """All of them are closed in the end.
 
     ``idle_max_s``: so long one is kept, and the log above it, when nobody asks for more.

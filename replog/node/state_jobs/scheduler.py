@@ -45,9 +45,9 @@ from replog.paxos.shared.peers import GUESTS_MAX
 from replog.storage.state.interface import StateSnapshot, StateStore
 from replog.wire.client_messages import StatePiece
 
-from .log_retention import CatchingUp
-from .open_snapshots import KeptSnapshots
-from .snapshot_requests import SAVERS_MAX, Askers
+from .log_retention import LogRetention
+from .open_snapshots import OpenSnapshots
+from .snapshot_requests import SAVERS_MAX, SnapshotRequests
 from .witnesses import floor_chunk
 
 
@@ -96,9 +96,9 @@ class StateJobs:
         """Under way."""
         self._next: Job | None = None
         """What has to follow the last one, before anything else."""
-        self._snapshots = KeptSnapshots(owner.replica, options.image_idle_max_s)
-        self._catching_up = CatchingUp(owner.replica, options.image_idle_max_s)
-        self._askers = Askers()
+        self._snapshots = OpenSnapshots(owner.replica, options.image_idle_max_s)
+        self._catching_up = LogRetention(owner.replica, options.image_idle_max_s)
+        self._askers = SnapshotRequests()
         self._chunks: deque[ReceivedChunk] = deque()
         self._chunk_at_s = now_s
         """When the next chunk may be stored: later than now while there is no room."""

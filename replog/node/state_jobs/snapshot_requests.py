@@ -18,7 +18,7 @@ SAVER_ASKS_MAX: Final = 2
 """Pieces that a client may wait for: the next one is made while it takes one in. A node asks for one at a time."""
 
 
-class Askers:
+class SnapshotRequests:
     """In the order in which they have their turn."""
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ from replog.node.event_log import EventLog
 from replog.paxos.ballot import NodeId
 
 from .authentication import Trust
-from .connection_limits import Places
+from .connection_limits import ConnectionLimiter
 
 FILES_LOOK_S: Final = 30.0
 WARN_DAYS: Final = 14
@@ -40,7 +40,7 @@ class Links(Protocol):
     counts: Counter[str]
     links: set[Link]
     peer_links: Mapping[NodeId, Link]
-    places: Places
+    places: ConnectionLimiter
     trust: Trust
 
     @property
@@ -49,7 +49,7 @@ class Links(Protocol):
     def reset(self, peer: NodeId) -> None: ...
 
 
-class Renewal:
+class CertificateReloader:
     """Looks after the files of one node."""
 
     def __init__(self, links: Links, log: EventLog) -> None:

@@ -126,7 +126,7 @@ class _Shared:
         return True
 
 
-class Places:
+class ConnectionLimiter:
     """Who holds which place.
 
     Parameters

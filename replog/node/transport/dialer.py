@@ -18,11 +18,11 @@ import trio
 
 from replog.net.dial import connected_socket, in_words, told_address
 from replog.net.resolver import NAMES
-from replog.node.interface.address_book import Way
+from replog.node.interface.address_book import Route
 from replog.paxos.ballot import NodeId
 from replog.process.resources import lack_of
 
-from .link_log import LinkNotes
+from .link_log import LinkLog
 
 _random: Final = random.Random()
 """The program's own may be seeded, in other nodes alike."""
@@ -33,7 +33,7 @@ class _Dialled:
     """One node that is dialled. Its task reads the way here: it may run once more after the node has gone from
     ``ways``, since a cancelled task that was about to go on does so, up to where it waits next."""
 
-    way: Way
+    way: Route
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     was_there: bool = False
     """Found by the last try."""
@@ -43,7 +43,7 @@ class _Dialled:
         NAMES.put_first(host, sock)
 
 
-class Dialling:
+class PeerDialer:
     """One task for each node that is to be dialled, as long as it is.
 
     Parameters
@@ -56,7 +56,7 @@ class Dialling:
 
     def __init__(
         self,
-        notes: LinkNotes,
+        notes: LinkLog,
         *,
         dial_timeout_s: float,
         redial_first_s: float,
@@ -70,12 +70,12 @@ class Dialling:
         self._redial_max_s = redial_max_s
         self._is_linked = is_linked
         self._serve = serve
-        self.ways: dict[NodeId, Way] = {}
+        self.ways: dict[NodeId, Route] = {}
         self._dialled: dict[NodeId, _Dialled] = {}
         self._nursery: trio.Nursery | None = None
         self._a_link_ended = trio.Event()
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         """See ``ports.PeerPort``."""
         self.ways = dict(ways)
         for peer in self._dialled.keys() - ways.keys():

@@ -38,7 +38,7 @@ class _Told:
     more: int = 0
 
 
-class LinkNotes:
+class LinkLog:
     """Satisfies ``EventLog``: events with a fact ``other``, the address of who made the node say it, are rare; those
     without pass. What somebody says in the name of a member (``claims``) has a line of its own.
 

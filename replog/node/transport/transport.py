@@ -29,12 +29,12 @@ from replog.errors import StorageError, error_text
 from replog.net.link import Link, LinkClosed, Untrusted, address_of
 from replog.net.memory_budget import Budget
 from replog.node.event_log import SteadyLog
-from replog.node.interface.address_book import Way
+from replog.node.interface.address_book import Route
 from replog.node.settings import TransportOptions
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.messages import Message
 from replog.paxos.shared.peers import GUESTS_MAX
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.process.logger import Logger
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
@@ -51,9 +51,9 @@ from replog.wire.codec import (
 from replog.wire.principal import ANONYMOUS, Principal
 
 from .authentication import Trust
-from .connection_limits import Places, take_places
-from .dialer import Dialling
-from .link_log import LinkNotes
+from .connection_limits import ConnectionLimiter, take_places
+from .dialer import PeerDialer
+from .link_log import LinkLog
 
 AT_ONCE_MAX: Final = 32
 """A round has other things to do."""
@@ -132,7 +132,7 @@ class Handler(Protocol):
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
         """What to answer to a hello, of ``node`` or of a client (0)."""
 
-    def on_peer_opened(self, peer: NodeId, remembered: Memory, *, is_proved: bool) -> None: ...
+    def on_peer_opened(self, peer: NodeId, remembered: Watermark, *, is_proved: bool) -> None: ...
 
     def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
         """The other end of a link to ``peer`` has refused this node."""
@@ -161,7 +161,7 @@ class Transport:
         node: NodeId,
         handler: Handler,
         options: TransportOptions,
-        notes: LinkNotes,
+        notes: LinkLog,
         budget: Budget,
         trust: Trust,
         *,
@@ -171,7 +171,7 @@ class Transport:
         self._log = SteadyLog(log.bind(node=node_name(self._node)))
         self._peers: dict[NodeId, Link] = {}
         self.peer_links: Mapping[NodeId, Link] = self._peers  # for whoever only looks
-        self._dialling = Dialling(
+        self._dialling = PeerDialer(
             notes,
             dial_timeout_s=options.dial_timeout_s,
             redial_first_s=options.redial_first_s,
@@ -208,7 +208,7 @@ class Transport:
             self.counts["peer_links_reset"] += 1
             link.close()
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         """See ``ports.PeerPort``."""
         self._dialling.follow(ways)
 
@@ -459,8 +459,8 @@ async def _watch_forever(budget: Budget) -> None:
         budget.look()
 
 
-def _places(options: TransportOptions, member_count: int) -> Places:
-    return Places(
+def _places(options: TransportOptions, member_count: int) -> ConnectionLimiter:
+    return ConnectionLimiter(
         take_places(options.connections_max, member_count),
         a_name_max=options.name_connections_max,
         an_address_max=options.address_connections_max,

@@ -19,7 +19,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import NoticeKind, ReceivedChunk
 from replog.paxos.messages import BelowFloor, FetchSnapshot, Learn, LearnRequest, SnapshotChunk
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -44,7 +44,7 @@ class CatchUp:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         peers: Peers,
         checksum: Callable[[bytes], int],
         random: random_module.Random,

@@ -13,15 +13,15 @@ from replog.paxos.ballot import BEFORE_LOG
 from replog.paxos.effects import ReadSlots
 from replog.paxos.messages import AcceptedSlot, BelowFloor, Learn, LearnRequest, split_by_size
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer
 
 
-class Teacher:
+class CatchUpResponder:
     """Answers questions for chosen slots from the log."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: Standing) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
         self._options = options
         self._outbox = outbox
         self._standing = standing

@@ -16,22 +16,22 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peers
 
 
-def _held(standing: Standing, peers: Peers, nodes: Iterable[NodeId]) -> Slot:
+def _held(standing: LocalState, peers: Peers, nodes: Iterable[NodeId]) -> Slot:
     """Up to where all of these have everything, as far as this node was told."""
     held = (standing.chosen_through if node == standing.node else peers[node].held_through for node in nodes)
     return min(held, default=BEFORE_LOG)
 
 
-def held_by_states(standing: Standing, peers: Peers) -> Slot:
+def held_by_states(standing: LocalState, peers: Peers) -> Slot:
     """Up to where every voter that keeps the state has everything."""
     return _held(standing, peers, standing.membership.states)
 
 
-def spared_through(standing: Standing, peers: Peers) -> Slot:
+def spared_through(standing: LocalState, peers: Peers) -> Slot:
     """Slots up to here may leave this node's log, once its own state has them (W1, W2). Of whoever is no member nothing
     may: what it is still needed for (M9) may be its log."""
     if standing.node not in standing.membership.members:
@@ -45,7 +45,7 @@ def spared_through(standing: Standing, peers: Peers) -> Slot:
 
 
 def floor_for(
-    standing: Standing, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
+    standing: LocalState, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
 ) -> Slot:
     """Where a witness that asks for a state goes on instead; ``BEFORE_LOG``: nobody knows yet whether it may.
 

@@ -26,11 +26,11 @@ from collections import deque
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.messages import Heartbeat, HeartbeatReply
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
-from .failure_detector import DISKS_PATIENCE_MAX, QUARTERS, Hearing
+from .failure_detector import DISKS_PATIENCE_MAX, QUARTERS, FailureDetector
 
 
 class Election:
@@ -40,7 +40,7 @@ class Election:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         peers: Peers,
         random: random_module.Random,
         now_s: float,
@@ -50,7 +50,7 @@ class Election:
         self._standing = standing
         self._peers = peers
         self._random = random
-        self.hearing = Hearing(options, outbox, standing, peers)
+        self.hearing = FailureDetector(options, outbox, standing, peers)
         self.round = 0
         self.is_happy = False
         self.leader: NodeId | None = None

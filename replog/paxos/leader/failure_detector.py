@@ -13,7 +13,7 @@ from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.messages import Promise
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -25,10 +25,10 @@ _ROUNDS_MAX = 600
 """For so many rounds in a row a node takes arriving bytes for a word of whom it waits for."""
 
 
-class Hearing:
+class FailureDetector:
     """Counts silence, and says whether a verdict would come too early."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: Standing, peers: Peers) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._options = options
         self._outbox = outbox
         self._standing = standing

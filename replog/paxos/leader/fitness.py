@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from replog.paxos.effects import NoticeKind
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.pending_writes import PendingWrites
 
@@ -17,7 +17,7 @@ from replog.paxos.shared.pending_writes import PendingWrites
 class Fitness:
     """Looks at the age of the oldest write in every turn, and at what was applied in every round."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: Standing, writes: PendingWrites) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, writes: PendingWrites) -> None:
         self._options = options
         self._outbox = outbox
         self._standing = standing

@@ -17,7 +17,7 @@ from replog.paxos.replication.divergence import Divergence
 from replog.paxos.replication.log_time import LogTime
 from replog.paxos.replication.proposer import Proposer, Role
 from replog.paxos.replication.read_index import Reads
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer
 from replog.paxos.values import stamp_of
@@ -36,7 +36,7 @@ class Leadership:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         *,
         acceptor: Acceptor,
         proposer: Proposer,

@@ -16,7 +16,7 @@ from replog.paxos.catch_up.retention import held_by_states
 from replog.paxos.effects import NoChange, NoticeKind
 from replog.paxos.leader.election import Election
 from replog.paxos.leader.leadership import Leadership
-from replog.paxos.membership import Member, Membership, joined
+from replog.paxos.membership import Member, Membership, merge_member_info
 from replog.paxos.messages import (
     Accept,
     BelowFloor,
@@ -35,7 +35,7 @@ from replog.paxos.messages import (
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.replication.proposer import Proposer, Role
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -49,7 +49,7 @@ class MembershipChange:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         peers: Peers,
         *,
         acceptor: Acceptor,
@@ -87,7 +87,7 @@ class MembershipChange:
         """See ``Replica.change_members``."""
         current = self._standing.membership
         sets = frozenset(voters), frozenset(learners)
-        described = joined(current.described, told, {*voters, *learners})
+        described = merge_member_info(current.described, told, {*voters, *learners})
         refusal = self._preflight.refusal(*sets, described, if_version)
         if refusal is not None or is_dry_run:
             return refusal

@@ -17,7 +17,7 @@ from replog.paxos.leader.election import Election
 from replog.paxos.membership import Member
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.proposer import Proposer
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peers
 
 NODES_AHEAD_MAX: Final = 1000
@@ -28,7 +28,7 @@ class Preflight:
     """Looks at a change as its leader can; each refusal has its sentence."""
 
     def __init__(
-        self, options: PaxosOptions, standing: Standing, peers: Peers, proposer: Proposer, election: Election
+        self, options: PaxosOptions, standing: LocalState, peers: Peers, proposer: Proposer, election: Election
     ) -> None:
         self._options = options
         self._standing = standing

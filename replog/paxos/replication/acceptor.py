@@ -24,9 +24,9 @@ from replog.paxos.messages import (
 )
 from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import Recovered
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 
 
 class Acceptor:
@@ -37,7 +37,7 @@ class Acceptor:
         options: PaxosOptions,
         recovered: Recovered,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         checksum: Callable[[bytes], int],
     ) -> None:
         self._options = options
@@ -59,9 +59,9 @@ class Acceptor:
         return [Size("acceptances", len(self.accepted), self._options.open_slots_max)]
 
     @property
-    def memory(self) -> Memory:
+    def memory(self) -> Watermark:
         """What this node has, or will have once all that it was asked for is written (P9)."""
-        return Memory(self.accepted_through, self.promise, self._standing.incarnation)
+        return Watermark(self.accepted_through, self.promise, self._standing.incarnation)
 
     def holds(self, slot: Slot) -> bool:
         """Whether it accepted ``slot`` at the ballot that it follows."""

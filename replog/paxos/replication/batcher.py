@@ -23,7 +23,7 @@ _RECENT = 8
 """About so many batches are the last ones."""
 
 
-class WaitingSubmissions:
+class Batcher:
     """First come, first served, from the time that this node stands for election until its ballot is over."""
 
     def __init__(self, options: PaxosOptions) -> None:

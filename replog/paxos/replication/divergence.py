@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.effects import NoticeKind
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -37,7 +37,7 @@ class Contradiction(NamedTuple):
 class Divergence:
     """The last digests of this node and of its peers, and who contradicts whom."""
 
-    def __init__(self, outbox: Outbox, standing: Standing, peers: Peers) -> None:
+    def __init__(self, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._outbox = outbox
         self._standing = standing
         self._peers = peers

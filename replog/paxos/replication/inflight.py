@@ -11,7 +11,7 @@ import attrs
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
 from replog.paxos.messages import Accept
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -24,10 +24,10 @@ class _Proposal:
     votes: set[NodeId]
 
 
-class Proposals:
+class Inflight:
     """What ``Proposer`` has under way at its ballot."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: Standing, peers: Peers) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._node = standing.node
         self._options = options
         self._outbox = outbox

@@ -14,7 +14,7 @@ from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from replog.paxos.messages import AcceptedSlot, Learn
 from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import Recovered
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 from replog.paxos.values import decode_membership
 
@@ -27,7 +27,7 @@ class Learner:
         options: PaxosOptions,
         recovered: Recovered,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         checksum: Callable[[bytes], int],
     ) -> None:
         self._options = options

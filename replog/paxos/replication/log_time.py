@@ -18,7 +18,7 @@ from __future__ import annotations
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import NoticeKind
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -32,7 +32,7 @@ class LogTime:
     """The voters' clocks, as one node hears them, and the stamp that follows from them."""
 
     def __init__(
-        self, options: PaxosOptions, outbox: Outbox, standing: Standing, peers: Peers, now_s: float, time_ms: int
+        self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers, now_s: float, time_ms: int
     ) -> None:
         self._offset_max_ms = options.clock_offset_max_s * 1000
         self._outbox = outbox

@@ -19,13 +19,13 @@ from replog.paxos.effects import NoticeKind
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accepted, Nack, Prepare, Promise
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 from replog.paxos.values import NO_OP, Batch, encode_value
 
-from .batcher import WaitingSubmissions
-from .inflight import Proposals
+from .batcher import Batcher
+from .inflight import Inflight
 from .promises import Promises
 
 
@@ -49,16 +49,16 @@ ROLE_CHANGES: Final = {
 """From which role to which, and when; any other change is a mistake of ours."""
 
 
-class Proposer(Proposals):
+class Proposer(Inflight):
     """Proposes at one ballot at a time; told by the election when to begin and by the replica when to stop."""
 
     def __init__(
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: Standing,
+        standing: LocalState,
         peers: Peers,
-        waiting: WaitingSubmissions,
+        waiting: Batcher,
         checksum: Callable[[bytes], int],
     ) -> None:
         super().__init__(options, outbox, standing, peers)
@@ -206,7 +206,7 @@ class Proposer(Proposals):
         """Join waiting submissions into batches while the window has room.
 
         A batch waits for the leader's own previous write, so it grows while the disk works, and maybe a moment more
-        (``WaitingSubmissions``). ``time_ms`` is the log time they are stamped with.
+        (``Batcher``). ``time_ms`` is the log time they are stamped with.
         """
         while self.can_propose:
             value = encode_value(Batch(time_ms, self._waiting.next_batch()))

@@ -17,14 +17,14 @@ from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirm, Confirmed
 from replog.paxos.options import PaxosOptions
-from replog.paxos.shared.local_state import Standing
+from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 
 
 class Reads:
     """Waiting reads of a leader; at most one round is under way."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: Standing) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
         self._options = options
         self._outbox = outbox
         self._standing = standing

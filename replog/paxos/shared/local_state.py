@@ -29,7 +29,7 @@ from replog.paxos.recovered_state import Recovered
 _set = object.__setattr__
 
 
-class Rising:
+class Monotonic:
     """Base of what keeps positions; those in ``rising`` are never set back."""
 
     rising: ClassVar[frozenset[str]]
@@ -41,7 +41,7 @@ class Rising:
         _set(self, name, value)
 
 
-class Standing(Rising):
+class LocalState(Monotonic):
     """One node's own facts; read by every role, written by ``Replica``."""
 
     rising = frozenset({"chosen_through", "taught_through", "compacted_through", "applied_through"})

@@ -17,7 +17,7 @@ import attrs
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import HeartbeatReply
-from replog.paxos.watermark import NO_MEMORY, Memory
+from replog.paxos.watermark import NO_MEMORY, Watermark
 
 GUESTS_MAX = 16
 """Nodes that are no members and are heard at once; the one that was heard first is forgotten first."""
@@ -118,9 +118,9 @@ class Peer:
         """Whose state is best to fetch: who applies nothing, because of a full disk perhaps, may not give it away."""
         return (not self.is_silent, self.applied_through or BEFORE_LOG, self.node)
 
-    def remembered(self, incarnation: bytes) -> Memory:
+    def remembered(self, incarnation: bytes) -> Watermark:
         """What it has, durably, by its own words."""
-        return Memory(max(self.held_through, self.voted_through), self.promised, incarnation)
+        return Watermark(max(self.held_through, self.voted_through), self.promised, incarnation)
 
     def begin_round(self, round_begun: int) -> None:
         """It is asked how it is."""
@@ -225,7 +225,7 @@ class Peers(dict[NodeId, Peer]):
             self.guests[node] = Peer(node)
         return self.guests[node], gone
 
-    def remembered(self, node: NodeId, incarnation: bytes) -> Memory:
+    def remembered(self, node: NodeId, incarnation: bytes) -> Watermark:
         """What a member has, by its own words; of anybody else nothing is remembered.
 
         ``incarnation``: under which it is let in.

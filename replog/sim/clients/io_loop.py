@@ -18,7 +18,7 @@ from replog.apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
 from replog.client.core.connection_state import State
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.keepalive import Verdict
-from replog.client.core.protocol import Conversation
+from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
 from replog.paxos.ballot import NodeId
@@ -66,7 +66,7 @@ class SimTraffic:
         self._count = count
         members = next(iter(hosts.values())).checker.members.newest.members
         self._endpoints = Endpoints([address_of(node) for node in members], options, random)
-        self._conversation = Conversation(wake, self._new_secret, self._endpoints, options, random)
+        self._conversation = ClientProtocol(wake, self._new_secret, self._endpoints, options, random)
         self.session = self._conversation.session
         self.reads = self._conversation.reads
         self.connection = self._conversation.connection

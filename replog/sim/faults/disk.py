@@ -12,13 +12,13 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.sim.host.host import Host
 from replog.sim.host.options import DiskWeather
 
-from .targets import Ground
+from .targets import FaultTargets
 
 
 class DiskFaults:
     """Each strikes once when it is called, and says whether there was anything to strike."""
 
-    def __init__(self, ground: Ground) -> None:
+    def __init__(self, ground: FaultTargets) -> None:
         self._ground = ground
         self._world = ground.world
         self._hosts = ground.hosts

@@ -22,14 +22,14 @@ from .lost_volumes import VolumeFaults
 from .membership import MemberFaults
 from .network import LinkFaults
 from .process import ProcessFaults
-from .targets import Ground
+from .targets import FaultTargets
 
 
 class Faults:
     """Strikes hosts, disks, clocks and links until it is told to end."""
 
     def __init__(self, world: World, network: Network, hosts: dict[NodeId, Host], membership: Membership) -> None:
-        self._ground = ground = Ground(world, network, hosts, membership)
+        self._ground = ground = FaultTargets(world, network, hosts, membership)
         self._world = world
         self._network = network
         self._hosts = hosts

@@ -12,7 +12,7 @@ from replog.sim.host.host import REFORMATTED_INCARNATION, Host
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .disk import DiskFaults
-from .targets import Ground
+from .targets import FaultTargets
 
 DURATION_S: Final = UNREACHABLE_WAIT_S / 2
 """Long enough for an election. Too short for the reformatted nodes to give up on the survivor, which would be the case
@@ -22,7 +22,7 @@ that cannot be detected."""
 class VolumeFaults:
     """Reformats a majority of the founders once per run, and later attaches their original volumes again."""
 
-    def __init__(self, ground: Ground, disks: DiskFaults) -> None:
+    def __init__(self, ground: FaultTargets, disks: DiskFaults) -> None:
         self._ground = ground
         self._disks = disks
         self._random = ground.world.stream("volumes")

@@ -10,7 +10,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Member, Membership
 
 from .disk import DiskFaults
-from .targets import Ground
+from .targets import FaultTargets
 
 VOTERS_MAX = 5
 REJOIN_RATE = 0.5
@@ -20,7 +20,7 @@ REJOIN_RATE = 0.5
 class MemberFaults:
     """Strikes beside all other faults, at a pace of its own."""
 
-    def __init__(self, ground: Ground, disks: DiskFaults) -> None:
+    def __init__(self, ground: FaultTargets, disks: DiskFaults) -> None:
         self._ground = ground
         self._disks = disks
         self._random = ground.world.stream("members")

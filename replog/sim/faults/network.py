@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId
 
-from .targets import Ground
+from .targets import FaultTargets
 
 
 class LinkFaults:
     """Each strikes once when it is called, and says whether there was anything to strike."""
 
-    def __init__(self, ground: Ground) -> None:
+    def __init__(self, ground: FaultTargets) -> None:
         self._ground = ground
         self._network = ground.network
         self._hosts = ground.hosts

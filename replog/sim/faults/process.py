@@ -8,7 +8,7 @@ from collections.abc import Callable
 from replog.node.interface.events import HandOver
 from replog.paxos.ballot import NodeId, node_name
 
-from .targets import Ground
+from .targets import FaultTargets
 
 _TEN_YEARS_MS = 10 * 365 * 86_400_000
 
@@ -16,7 +16,7 @@ _TEN_YEARS_MS = 10 * 365 * 86_400_000
 class ProcessFaults:
     """Each strikes once when it is called, and says whether there was anything to strike."""
 
-    def __init__(self, ground: Ground) -> None:
+    def __init__(self, ground: FaultTargets) -> None:
         self._ground = ground
         self._world = ground.world
         self._hosts = ground.hosts

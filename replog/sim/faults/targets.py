@@ -18,7 +18,7 @@ ASKED_S = 0.5
 """A slow process reads what it is asked so late."""
 
 
-class Ground:
+class FaultTargets:
     """The hosts and links of one life, and the draws of its faults."""
 
     def __init__(self, world: World, network: Network, hosts: dict[NodeId, Host], membership: Membership) -> None:

@@ -34,12 +34,12 @@ from replog.storage.log.group_commit import (
     Abstention,
     Checkpoint,
     Floor,
+    GroupCommit,
     Last,
     Look,
     Step,
     Submitted,
     Work,
-    WriterTurns,
 )
 from replog.storage.log.group_commit import Job as LogJob
 
@@ -72,7 +72,7 @@ class SimLogPort:
         """For what a log without a journal has not."""
         self._told: list[Event] = []
         """What the turns say has happened; the driver hears of it unless the process dies before."""
-        self._turns = WriterTurns(
+        self._turns = GroupCommit(
             self._log,
             on_durable=lambda ticket: self._told.append(Written(ticket)),
             on_compacted=lambda through: self._told.append(Compacted(through)),

@@ -19,12 +19,12 @@ from collections.abc import Callable
 from typing import Any
 
 from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError
-from replog.node.assembly import Origin, begin_life
+from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.reconcile import reconcile
 from replog.node.interface.events import Event, LogFull, PeerClosed, PeerOpened
 from replog.node.interface.ports import Ports
-from replog.node.recording.interceptors import Around
+from replog.node.recording.interceptors import DriverDependencies
 from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
@@ -242,7 +242,7 @@ class Host:
             now_s=self._local_s(),
             time_ms=self._wall_ms(),
         )
-        around = Around(
+        around = DriverDependencies(
             make_applier=lambda: WatchedApplier(self),
             state_store=self.store,
             ports=Ports(log=self._log_port, state=SimStatePort(self), peers=self.peer_links, clients=self.links),
@@ -251,7 +251,7 @@ class Host:
             log=StoryLog(self),
             status=lambda _part: b"{}",
         )
-        self.driver, self._doors = begin_life(
+        self.driver, self._doors = assemble_driver(
             origin, around, self.new_recorder(), lambda **made_of: WatchedReplica(self, **made_of)
         )
         if self._weather.is_full:

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from replog.node.driver.identity_check import RETRY_INTERVAL_S
-from replog.node.interface.address_book import Way
+from replog.node.interface.address_book import Route
 from replog.node.interface.events import (
     IdentityAnswered,
     IdentityUnanswered,
@@ -29,7 +29,7 @@ from replog.node.interface.validation import Horizon
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
-from replog.paxos.watermark import Memory
+from replog.paxos.watermark import Watermark
 from replog.sim.network import ARRIVING_S
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class SimPeers:
         """Whom this end has had a link to: before that it says nothing there."""
         self._closed: set[NodeId] = set()
         """Whose link this end has closed, or knows closed, and that is not made anew."""
-        self._ways: dict[NodeId, Way] = {}
+        self._ways: dict[NodeId, Route] = {}
         """Whom this end dials, at once or after a while."""
         self._received: defaultdict[NodeId, int] = defaultdict(int)
         self._horizon: Horizon | None = None
@@ -86,7 +86,7 @@ class SimPeers:
         self._close(peer)
         self._tell_closed(peer)
 
-    def follow(self, ways: Mapping[NodeId, Way]) -> None:
+    def follow(self, ways: Mapping[NodeId, Route]) -> None:
         before = self._ways
         self._ways = dict(ways)
         for peer in self._ways:
@@ -194,7 +194,7 @@ class SimPeers:
         for one, other in ((host, far), (far, host)):
             one.on_link_opened(other.node)
 
-    def remembered_by(self, peer: NodeId) -> Memory:
+    def remembered_by(self, peer: NodeId) -> Watermark:
         """What the other end tells in its greeting."""
         host = self._host
         return host.peers[peer].driver.replica.peers.remembered(host.node, host.first_incarnation)

@@ -111,7 +111,7 @@ Job = Submitted | Floor | Abstention | Look | Last
 Work = Group | Floor | Abstention | Step | Checkpoint | Look | Last
 
 
-class WriterTurns:
+class GroupCommit:
     """Owned by one writer. What it does, it does on one thread at a time; ``submit`` and ``is_idle`` are for the thread
     that asks for it.
 

@@ -31,11 +31,11 @@ from .group_commit import (
     Abstention,
     Floor,
     Group,
+    GroupCommit,
     Job,
     Last,
     Submitted,
     WriterStatistics,
-    WriterTurns,
 )
 from .interface import LogStore
 
@@ -73,7 +73,7 @@ class LogWriter:
         space_retry_s: float = SPACE_RETRY_S,
     ) -> None:
         self._store = store
-        self._turns = WriterTurns(
+        self._turns = GroupCommit(
             store,
             on_durable=on_durable,
             on_compacted=on_compacted,

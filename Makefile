@@ -41,46 +41,46 @@ sim-shop: env  ## the shop in the simulator, its invariants asked on every repli
 	$(BIN)/replog sim --seeds 0:200 --state-machine shop_sm:Shop
 
 fuzz: env  ## messages of every kind against running drivers, and a thousand lives of bare replicas: some minutes
-	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/fuzz
+	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz
 
 fuzz-decoders: env  ## ten million inputs to every decoder of bytes from outside: ten minutes
-	$(BIN)/python -m tests.fuzz.decoders
+	$(BIN)/python -m tests.verification.fuzz.decoders
 
 test: SEEDS := 0:500
 test: lint unit sim sim-shop  ## everything that must pass: some ten minutes on two cores
 
-COVERING := tests/paxos tests/apply tests/client tests/scenarios tests/node/test_driver.py
+COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/unit/node/driver/test_driver.py
 coverage: env  ## branches and statements of the core, the Applier, the driver and the client's session: 95 % of each
 	$(BIN)/python -m coverage run --source replog/paxos,replog/apply,replog/client,replog/node -m pytest -q $(COVERING)
-	$(BIN)/python -m tests.covered
+	$(BIN)/python -m tests.repository.covered
 
 model: env  ## the TLA+ model of docs/tla: every instance, and each rule left out in turn; skipped without Java
-	$(BIN)/python -m tests.model
+	$(BIN)/python -m tests.verification.model
 
 edges: env  ## hostile names, arguments, environments, descriptors, disks and streams against the real commands
-	$(BIN)/python -m tests.edges
+	$(BIN)/python -m tests.system.edges
 
 web: env  ## the shop in Chromium while its processes are killed, and its API against schemathesis: some minutes
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-web.txt
-	$(BIN)/python -m pytest -q tests/web
+	$(BIN)/python -m pytest -q tests/system/web
 
 mutants: env  ## known bugs of the protocol, the client, the edges and the journal, each of which the checks must catch
-	$(BIN)/python -m tests.mutants --kept .mutants
+	$(BIN)/python -m tests.verification.mutants --kept .mutants
 
 bench-smoke: env  ## every measurement, and every system that is installed beside us, for a moment
-	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/bench/test_smoke.py
+	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/unit/bench/test_smoke.py
 
 bench: env  ## measure this machine: throughput, latency, reads, failover, recovery
 	$(BIN)/python -m bench all
 
 map: env  ## the tables of docs/ARCHITECTURE.md and docs/METRICS.md that are made from the modules
-	$(BIN)/python -m tests.doc_tables --write
+	$(BIN)/python -m tests.repository.doc_tables --write
 
 drill: env  ## a shop under load is saved, destroyed, restored to a moment, and compared to the cent: a minute
-	$(BIN)/python -m tests.backup.drill
+	$(BIN)/python -m tests.unit.backup.drill
 
 lowest: env  ## the built wheel, outside the checkout, at the lowest allowed dependency versions: demo, CLI, TLS, web
-	$(BIN)/python -m tests.lowest
+	$(BIN)/python -m tests.repository.lowest
 
 clean:  ## remove the environment and what tools left behind
 	rm -rf .venv .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

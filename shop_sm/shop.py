@@ -2,7 +2,7 @@
 
 Owns nothing: every byte the shop keeps is in the replicated state (``keys`` has the layout). Arbitrary bytes are
 answered with a result; no command raises. There is no clock, randomness, float, set order or ``hash()`` in what
-``apply`` runs; ``tests/shop/test_determinism.py`` reads the sources for it.
+``apply`` runs; ``tests/unit/shop_sm/test_determinism.py`` reads the sources for it.
 """
 
 from __future__ import annotations

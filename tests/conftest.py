@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from tests.faults.families import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
+from tests.system.faults.families import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
 

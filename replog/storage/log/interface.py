@@ -1,7 +1,7 @@
 """The log's store as a protocol: LMDB serves it in production, memory in the simulator and in tests.
 
 It is synchronous and belongs to one thread; who waits for it, and how, is the node's matter. One set of contract
-tests runs against every implementation (``tests/storage``).
+tests runs against every implementation (``tests/unit/storage``).
 
 Never: know LMDB.
 """

@@ -1,7 +1,7 @@
 """The state's store as a protocol: LMDB serves it in production, memory in the simulator and in tests.
 
 It is synchronous; who waits for it, and how, is the node's matter. One set of contract tests runs against every
-implementation (``tests/storage``).
+implementation (``tests/unit/storage``).
 
 Never: know LMDB.
 """

@@ -1,7 +1,0 @@
-"""What several of these tests begin with."""
-
-from __future__ import annotations
-
-from tests.faults.directories import quick_path
-
-__all__ = ["quick_path"]

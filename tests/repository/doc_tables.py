@@ -1,0 +1,93 @@
+"""Generate the documentation tables that come from the code: packages, client connection states and metrics.
+
+    python -m tests.repository.doc_tables --write          # make map
+
+The row of a package is the first sentence of its docstring.
+"""
+
+from __future__ import annotations
+
+import ast
+import operator
+import re
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from replog.client.core.connection_state import TRANSITIONS, Event, State
+from replog.node.monitoring.metrics import METRICS
+
+from .imports import ROOT, files, module_of
+
+PAGE = ROOT / "docs/ARCHITECTURE.md"
+PACKAGES_HEAD = "| package | purpose |\n|---|---|\n"
+METRICS_PAGE = ROOT / "docs/METRICS.md"
+METRICS_HEAD = "| metric | type | unit | meaning |\n|---|---|---|---|\n"
+CONNECTION_HEAD = f"| what happens | {' | '.join(f'`{state.name}`' for state in State)} |\n|---{'|---' * len(State)}|\n"
+_FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
+
+
+def summary(path: Path) -> str:
+    """Return the first sentence of a module's docstring, or "" if it has none."""
+    sentence = _FIRST_SENTENCE.match(ast.get_docstring(ast.parse(path.read_text())) or "")
+    return _cell(sentence[1]) if sentence else ""
+
+
+def _cell(text: str) -> str:
+    return " ".join(text.split()).replace("``", "`").replace("|", "\\|")
+
+
+def packages_table() -> str:
+    """Return one row for each package of the library, the shop and the benchmarks."""
+    packages = sorted((path for path in files("replog", "shop_sm", "bench") if path.stem == "__init__"), key=module_of)
+    return PACKAGES_HEAD + "".join(f"| `{module_of(path)}` | {summary(path)} |\n" for path in packages)
+
+
+def connection_table() -> str:
+    """Return the client connection's transition table. An empty cell means that the event cannot occur."""
+    rows = [["", *(state.value for state in State)]]
+    for event in Event:
+        follows = [TRANSITIONS[state].get(event) for state in State]
+        rows.append([f"`{event.name}`: {event.value}", *(f"`{state.name}`" if state else "" for state in follows)])
+    return CONNECTION_HEAD + "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def metrics_table() -> str:
+    """Return one row for each metric of a node."""
+    rows = [
+        f"| `{metric.name}{{{metric.label}}}` | " if metric.label else f"| `{metric.name}` | " for metric in METRICS
+    ]
+    details = [f"{metric.kind} | {metric.unit or '-'} | {_cell(metric.meaning)} |\n" for metric in METRICS]
+    return METRICS_HEAD + "".join(map(operator.add, rows, details))
+
+
+PAGES: dict[Path, dict[str, Callable[[], str]]] = {
+    PAGE: {PACKAGES_HEAD: packages_table, CONNECTION_HEAD: connection_table},
+    METRICS_PAGE: {METRICS_HEAD: metrics_table},
+}
+"""The generated tables of each page, keyed by their header rows."""
+
+
+def with_tables(path: Path) -> str:
+    """Return the text of a page with its generated tables brought up to date."""
+    page = path.read_text()
+    for head, table in PAGES[path].items():
+        start = page.index(head)
+        end = page.index("\n\n", start) + 1
+        page = page[:start] + table() + page[end:]
+    return page
+
+
+def main() -> int:
+    stale = [path for path in PAGES if with_tables(path) != path.read_text()]
+    if "--write" in sys.argv[1:]:
+        for path in stale:
+            path.write_text(with_tables(path))
+    elif stale:
+        print(f"{', '.join(path.name for path in stale)} is out of date; run `make map`.", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

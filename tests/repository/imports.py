@@ -1,0 +1,45 @@
+"""What a file imports: read, not run."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+
+def files(*folders: str) -> list[Path]:
+    """Every Python file below the folders."""
+    return sorted(path for folder in folders for path in (ROOT / folder).rglob("*.py"))
+
+
+def module_of(path: Path) -> str:
+    """The dotted name of a file; a package's ``__init__`` is the package."""
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+
+
+def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str]:
+    """Absolute dotted names of everything ``path`` imports, lazy imports included.
+
+    ``is_typing_left_out``: without what is imported for the type checker alone.
+    """
+    tree = ast.parse(path.read_text())
+    package = path.relative_to(ROOT).with_suffix("").parts[:-1]
+    for_types: set[ast.AST] = set()
+    if is_typing_left_out:
+        for node in ast.walk(tree):
+            if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING":
+                for_types.update(inner for statement in node.body for inner in ast.walk(statement))
+    found: set[str] = set()
+    for node in ast.walk(tree):
+        if node in for_types:
+            continue
+        if isinstance(node, ast.Import):
+            found.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            base = package[: len(package) - node.level + 1] if node.level else ()
+            module = ".".join((*base, *(node.module.split(".") if node.module else ())))
+            found.add(module)
+            if node.module is None or node.level:
+                found.update(f"{module}.{alias.name}" for alias in node.names)
+    return found

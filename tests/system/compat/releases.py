@@ -1,0 +1,94 @@
+"""The released commits, and how to run their code and today's code in subprocesses."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+ROOT = Path(__file__).parents[3]
+PROGRAMS = Path(__file__).parent / "programs"
+COMMAND_TIMEOUT_S = 240.0
+
+
+@attrs.frozen
+class Release:
+    """One released commit.
+
+    Attributes:
+        commit: Its abbreviated hash.
+        has_backups: Whether it has ``replog backup`` and ``replog archive``.
+        has_http: Whether it has the admin listener and the shop's web application.
+        has_journal: Whether its log has a write-ahead journal.
+    """
+
+    commit: str
+    has_backups: bool = True
+    has_http: bool = True
+    has_journal: bool = True
+
+
+RELEASES = (
+    Release("7792e108", has_backups=False, has_http=False, has_journal=False),
+    Release("b0af8f34"),
+)
+"""Oldest first. To add a release, add a row."""
+
+
+class MissingRelease(Exception):
+    """The repository's history does not contain a released commit."""
+
+
+@attrs.frozen
+class Tree:
+    """A source tree. Its code runs with this environment's interpreter and dependencies."""
+
+    path: Path
+
+    def start(self, *arguments: object, **options: Any) -> subprocess.Popen[str]:
+        """Start ``python ARGUMENTS`` with this tree ahead of the installed package. Options go to ``Popen``."""
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
+        environment["PYTHONPATH"] = os.pathsep.join([str(self.path), str(PROGRAMS)])
+        command = [sys.executable, "-P", *map(str, arguments)]
+        return subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, text=True, **options)
+
+    def run(self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None) -> str:
+        """Run ``python ARGUMENTS``, check its exit code and return its standard output."""
+        with self.start(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=cwd) as process:
+            try:
+                output, errors = process.communicate(timeout=COMMAND_TIMEOUT_S)
+            finally:
+                process.kill()
+        assert process.returncode in exit_codes, f"{self.path}: {arguments}: {process.returncode}\n{output}\n{errors}"
+        return output
+
+    def replog(self, *words: object, exit_codes: tuple[int, ...] = (0,)) -> Any:
+        """Run ``replog WORDS --json`` and return the parsed output."""
+        return json.loads(self.run("-m", "replog", *words, "--json", exit_codes=exit_codes))
+
+
+TODAY = Tree(ROOT)
+
+
+def extract(commit: str, folder: Path) -> Tree:
+    """Extract a commit from this repository's history into the empty directory ``folder``.
+
+    Raises:
+        MissingRelease: The history lacks the commit, as in a shallow clone or a source archive.
+    """
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True)
+    if archive.returncode:
+        raise MissingRelease(
+            f"cannot extract release {commit} from {ROOT} ({archive.stderr.decode().strip()}). "
+            "The compatibility suite needs the full git history. In a shallow clone, run `git fetch --unshallow`."
+        )
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    tree = Tree(folder)
+    imported = tree.run("-c", "import replog; print(replog.__file__)").strip()
+    assert Path(imported).is_relative_to(folder), f"the installed replog shadows release {commit}: {imported}"
+    return tree

@@ -1,0 +1,88 @@
+"""The compatibility suite detects the faults that it looks for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.repository.test_layers import PUBLIC as PUBLIC_LAYERS
+
+from .check_interface import PUBLIC
+from .datasets import Expected, check_state
+from .interface import Interface, breaking_changes, json_keys
+from .programs.describe import describe_function
+from .releases import MissingRelease, extract
+
+
+def function(value: Callable[..., object]) -> Interface:
+    return {"f": describe_function(value)}
+
+
+@pytest.mark.parametrize(
+    ("new", "is_breaking"),
+    [
+        (lambda a, b=1, *, c=2: 0, False),
+        (lambda a=0, b=1, c=2, d=3, **more: 0, False),
+        (lambda renamed, b=1, *, c=2: 0, True),
+        (lambda b, a=1, *, c=2: 0, True),
+        (lambda a, inserted=0, b=1, *, c=2: 0, True),
+        (lambda a, /, b=1, *, c=2: 0, True),
+        (lambda a, *, b=1, c=2: 0, True),
+        (lambda a, b, *, c=2: 0, True),
+        (lambda a, b=1, *, c=2, d: 0, True),
+        (lambda a, b=1: 0, True),
+    ],
+)
+def test_a_signature_may_only_accept_more(new: Callable[..., object], is_breaking: bool) -> None:
+    assert bool(breaking_changes(function(lambda a, b=1, *, c=2: 0), function(new))) == is_breaking
+
+
+@pytest.mark.parametrize(
+    ("less", "more"),
+    [
+        ({}, {"flag": {}}),
+        ({"error": {"bases": ["Exception"]}}, {"error": {"bases": ["Refused", "Exception"]}}),
+        ({"flag": {"choices": ["a"]}}, {"flag": {"choices": ["a", "b"]}}),
+        ({"command": {"required": [["--amount"]]}}, {"command": {"required": []}}),
+        (json_keys("x", {"slots": [{"key": 1}]}), json_keys("x", {"slots": [{"key": 1}, {"nonce": 1}]})),
+    ],
+)
+def test_offering_less_is_breaking_and_offering_more_is_not(less: Interface, more: Interface) -> None:
+    assert not breaking_changes(less, more)
+    assert len(breaking_changes(more, less)) == 1
+
+
+def test_a_json_key_keeps_its_type() -> None:
+    assert not breaking_changes(json_keys("x", {"a": 1, "b": None}), json_keys("x", {"a": 1.5, "b": "text"}))
+    assert breaking_changes(json_keys("x", {"a": 1}), json_keys("x", {"a": "1"}))
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"entry/a": None},
+        {"entry/b": None, "count": "1", "last/2": None, "last/1": "a"},
+        {"entry/b": "2:bb3:bb", "count": "3", "last/2": None, "last/3": "b"},
+        {"entry/x": "3:xx", "count": "3", "last/2": None, "last/3": "x"},
+        {"last/1": "a"},
+    ],
+    ids=["key lost", "command lost", "command doubled", "command invented", "deletion lost"],
+)
+def test_wrong_data_is_detected(fault: dict[str, Any]) -> None:
+    expected = Expected({"count": "1", "entry/a": "1:aa", "last/1": "a"}, sent=["b", "c"], acknowledged={"b": 2})
+    state = {"count": "2", "entry/a": "1:aa", "entry/b": "2:bb", "last/2": "b"}
+    check_state("ledger", state, expected)
+    with pytest.raises(AssertionError):
+        check_state("ledger", {key: value for key, value in (state | fault).items() if value is not None}, expected)
+
+
+def test_every_public_module_is_compared() -> None:
+    assert set(PUBLIC) >= PUBLIC_LAYERS
+
+
+def test_a_missing_commit_is_explained(tmp_path: Path) -> None:
+    with pytest.raises(MissingRelease, match="git fetch --unshallow"):
+        extract("1" * 40, tmp_path)

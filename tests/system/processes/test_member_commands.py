@@ -1,0 +1,330 @@
+"""``replog member`` and ``replog join`` against real processes: what they say, and the codes that scripts decide by."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from replog import LocalCluster, local_cluster
+from replog.errors import ChangeRefused
+from replog.joining.membership_changes import adding, carry_out, removing
+from replog.ports import free_ports
+from replog.storage.datadir.layout import IDENTITY_FILE
+from replog.storage.log.records import PROMISE_KEY
+from tests.unit.cli.conftest import Done, Replog
+from tests.unit.cli.conftest import replog as replog
+from tests.unit.storage.log.test_corruption import flip, tamper
+
+from .load import DEADLINE_S, MACHINE
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+
+
+class Operator:
+    """Somebody at a terminal: commands that are given the cluster's endpoints, each in a thread of this process."""
+
+    def __init__(self, cluster: LocalCluster, replog: Replog) -> None:
+        self._endpoints = ",".join(cluster.endpoints)
+        self._replog = replog
+
+    async def __call__(self, *words: str) -> Done:
+        with trio.fail_after(DEADLINE_S):
+            return await trio.to_thread.run_sync(self._replog, *words, "--endpoints", self._endpoints)
+
+    async def kill_when(self, holds: Callable[[], bool], *words: str) -> None:
+        """Start one as a process of its own, and kill it as soon as so much is done."""
+        command = [sys.executable, "-m", "replog", *words, "--endpoints", self._endpoints]
+        process = await trio.lowlevel.open_process(command)
+        with trio.fail_after(DEADLINE_S):
+            while not holds():  # noqa: ASYNC110 - another process: there is no event to wait for
+                await trio.sleep(0.001)
+        process.kill()
+        await process.wait()
+
+    async def fields(self, *words: str) -> dict[str, Any]:
+        """The answer of one that succeeds."""
+        done = await self(*words, "--json")
+        assert done.code == 0, done
+        return done.fields
+
+
+async def test_a_node_is_replaced_by_commands(tmp_path: Path, replog: Replog) -> None:
+    """Each change is tried first; a command that is given again is a success and changes nothing."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        listed = await operator.fields("member", "list")
+        assert (listed["version"], listed["voters"], listed["next_node"]) == (1, ["n1", "n2", "n3"], "n4")
+        assert await cluster.join(is_learner=True) == "n4"
+        assert (await operator.fields("member", "wait", "n4"))["node"] == "n4"
+        tried = await operator.fields("member", "promote", "n4", "--dry-run")
+        assert (tried["is_dry_run"], tried["quorum"], tried["failures_survived"]) == (True, 3, 1)
+        assert (await operator.fields("member", "list"))["version"] == 2
+        done = await operator("member", "replace", "n3", "n4")
+        assert done.code == 0, done
+        assert done.out.splitlines() == [
+            "version 3: voters n1, n2, n4 (quorum 2, 1 may be lost)",
+            "n3 may be stopped and wiped.",
+        ]
+        assert (await operator.fields("member", "replace", "n3", "n4"))["version"] == 3
+        done = await operator("member", "list")
+        assert done.code == 0, done
+        assert [line.split()[:2] for line in done.out.splitlines()[2:]] == [
+            ["n1", "voter"],
+            ["n2", "voter"],
+            ["n4", "voter"],
+            ["removed:", "n3,"],
+        ]
+
+
+async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, replog: Replog) -> None:
+    """4: the cluster says no; 2: the words are wrong; nothing is done either way."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        calls = [
+            (["remove", "n3", "--if-version", "7"], 4, "version 1, not 7"),
+            (["add", f"n4={cluster.endpoint('n1').replace('127.0.0.1', 'localhost')}"], 4, "n1 answers at localhost"),
+            (["promote", "n4"], 2, "n4 is no member"),
+            (["promote"], 2, "who is to vote"),
+            (["replace", "n1", "n2"], 2, "n2 votes already"),
+            (["remove", "n9"], 2, "n9 is no member"),
+            (["set-address", "10.0.0.1:7101"], 2, "whose address"),
+            (["add", "n4=nowhere"], 2, "no host:port"),
+        ]
+        for words, wanted, sentence in calls:
+            patience = ["--timeout", "2"] if words[0] == "promote" else []
+            done = await operator("member", *words, *patience, *(["--dry-run"] if patience else []))
+            assert (done.code, sentence in done.err) == (wanted, True), (words, done)
+        assert (await operator.fields("member", "list"))["version"] == 1
+
+
+async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> None:
+    """What would leave no quorum is refused, also when it is only tried; the dead one may go."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        leader = await cluster.leader()
+        dead, other = [name for name in cluster.nodes if name != leader]
+        cluster.kill(dead)
+        await cluster.wait_ended(dead)  # until then the leader has heard nothing of it, and would go by what it knew
+        for words in (("--dry-run",), ("--timeout", "3")):
+            done = await operator("member", "remove", other, *words)
+            assert (done.code, "1 are reached and able, and 2 make a quorum" in done.err) == (4, True), done
+        assert (await operator.fields("member", "remove", dead))["voters"] == sorted([leader, other])
+        status = (await operator("status", "--json")).fields
+        assert (status["verdict"], status["membership"]["may_wipe_removed"]) == ("healthy", True)
+
+
+async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> None:
+    """Each plans anew from what the other one left; who names a version is told to look again."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
+
+        async def add(address: str) -> None:
+            async with cluster.client() as client:
+                await carry_out(client, adding("", address), timeout_s=DEADLINE_S)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(add, address)
+        async with cluster.client() as client:
+            members = await client.members()
+            assert {members.addresses[name] for name in members.learners} == set(addresses)
+            with pytest.raises(ChangeRefused, match="version 5, not 3"):
+                await carry_out(client, removing("n2"), timeout_s=DEADLINE_S, if_version=3)
+
+
+async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
+    """From an empty directory to a vote in the place of another, interrupted at each step on the way."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        address = f"127.0.0.1:{free_ports(1)[0]}"
+        mistyped = f"127.0.0.1:{free_ports(1)[0]}"
+        await operator.fields("join", str(tmp_path / "new"), "--address", mistyped, "--learner")
+        words = ("join", str(tmp_path / "new"), "--address", address)
+        first = await operator.fields(*words, "--learner")
+        assert (first["node"], first["version"], first["is_voter"], first["address"]) == ("n4", 3, False, address)
+        done = await operator(*words, "--replace", "n3", "--timeout", "5")
+        assert (done.code, f"does not answer at {address} (connection refused)" in done.err) == (3, True), done.err
+        assert f'n4 = "{address}"' in done.err
+        assert "n4 stays a learner; `replog member remove n4` takes it out again" in done.err
+        config = (tmp_path / "n1.toml").read_text().replace(str(cluster.data_dir("n1")), str(tmp_path / "new"))
+        (tmp_path / "new.toml").write_text(f'{config}n4 = "{address}"\n')
+        async with trio.open_nursery() as nursery:
+            serving = [sys.executable, "-m", "replog", "serve", "--config", str(tmp_path / "new.toml")]
+            await nursery.start(partial(trio.run_process, serving))
+            voting = await operator.fields(*words, "--replace", "n3")
+            assert (voting["is_voter"], voting["version"], voting["gone"]) == (True, 4, ["n3"])
+            assert voting["incarnation"] == first["incarnation"]
+            assert (await operator.fields(*words, "--replace", "n3"))["version"] == 4
+            assert (await operator.fields("member", "list"))["voters"] == ["n1", "n2", "n4"]
+            late = await operator("join", str(tmp_path / "newer"), "--address", mistyped, "--replace", "n3")
+            assert (late.code, "n3 is no member any more" in late.err) == (2, True), late
+            assert not (tmp_path / "newer").exists()
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_command_that_is_killed_is_given_again(tmp_path: Path, replog: Replog) -> None:
+    """As soon as it has formatted the directory, and as soon as the members have changed: nothing is done twice."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        words = ("join", str(tmp_path / "new"), "--address", f"127.0.0.1:{free_ports(1)[0]}", "--learner")
+        await operator.kill_when(lambda: (tmp_path / "new" / IDENTITY_FILE).exists(), *words)
+        assert (await operator.fields(*words))["node"] == "n2"
+        said = cluster.log_path("n1")
+        await operator.kill_when(lambda: '"version": 3' in said.read_text(), "member", "remove", "n2")
+        assert (await operator.fields("member", "remove", "n2"))["version"] == 3
+        listed = await operator.fields("member", "list")
+        assert (listed["version"], listed["next_node"]) == (3, "n3")
+
+
+async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
+    """A node that can't trust its promise comes back under a new name, one that can keeps its own."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        words = ("rejoin", str(cluster.data_dir("n3")))
+        sound = await operator.fields(*words)
+        assert (sound["node"], sound["version"]) == ("n3", 1)
+        await cluster.stop("n3")
+        tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
+        done = await operator(*words, "--timeout", "5")
+        assert (done.code, "n4 is what n3 was" in done.err) == (3, True), done
+        await cluster.start("n3")
+        voting = await operator.fields(*words)
+        assert (voting["node"], voting["is_voter"], voting["address"]) == ("n4", True, cluster.endpoint("n3"))
+        assert (await operator.fields(*words))["version"] == voting["version"]
+        assert (await operator.fields("member", "list"))["voters"] == ["n1", "n2", "n4"]
+
+
+async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) -> None:
+    """Without its old name one of two voters would be a witness (M10), so that stays until the new one has caught up;
+    and nobody is told to wipe what the old one was."""
+    async with local_cluster(state_machine=MACHINE, replicas=2, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        await cluster.join(is_witness=True)
+        words = ("rejoin", str(cluster.data_dir("n2")))
+        await cluster.stop("n2")
+        tamper(cluster.data_dir("n2"), flip(PROMISE_KEY))
+        done = await operator(*words, "--timeout", "5")
+        assert (done.code, "n4 is what n2 was" in done.err) == (3, True), done
+        listed = await operator.fields("member", "list")
+        assert (listed["voters"], listed["learners"]) == (["n1", "n2", "n3"], ["n4"])
+        await cluster.start("n2")
+        assert "next:  replog member replace n2 n4" in (await operator(*words, "--learner")).err
+        voting = await operator.fields(*words)
+        assert (voting["node"], voting["is_voter"], voting["gone"]) == ("n4", True, [])
+        assert (await operator.fields("member", "list"))["voters"] == ["n1", "n3", "n4"]
+
+
+async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Over TLS a node does not start with that of its old name: `rejoin` says so before it changes anything."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "data", tls=True) as cluster:
+        monkeypatch.setenv("REPLOG_TLS", cluster.variables["REPLOG_TLS"])
+        operator = Operator(cluster, replog)
+        await cluster.stop("n3")
+        tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
+        told = (await operator("rejoin", str(cluster.data_dir("n3")), "--timeout", "5")).err
+        assert 0 < told.find("`replog cert node DIR n4`") < told.find("n4 is what n3 was")
+        assert "the configuration file that it had and n4's certificate under [tls]" in told
+        told = (await operator("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--timeout", "5")).err
+        assert all(word in told for word in ("`replog cert node DIR n5`", "[tls]", 'key = "n5/tls.key"')), told
+
+
+async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog: Replog) -> None:
+    """And a learner that never ran moves, and goes, like any other; its name is not used again."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        (tmp_path / "full").mkdir()
+        (tmp_path / "full" / "file").touch()
+        done = await operator("join", str(tmp_path / "full"), "--address", "127.0.0.1:1")
+        assert (done.code, "not empty" in done.err) == (4, True), done.err
+        done = await operator("join", str(cluster.data_dir("n1")), "--address", "127.0.0.1:1")
+        assert (done.code, "the directory of n1, which votes" in done.err) == (4, True), done.err
+        replog("init", tmp_path / "foreign", "--node", "n1", "--member", "n1=127.0.0.1:1")
+        done = await operator("rejoin", str(tmp_path / "foreign"))
+        assert (done.code, "belongs to cluster" in done.err) == (4, True), done.err
+        await operator.fields("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--learner")
+        moved = f"127.0.0.1:{free_ports(1)[0]}"
+        assert (await operator.fields("member", "set-address", f"n2={moved}", "--unchecked"))["addresses"][
+            "n2"
+        ] == moved
+        assert (await operator.fields("member", "remove", "n2"))["gone"] == ["n2"]
+        assert (await operator.fields("member", "list"))["next_node"] == "n3"
+        again = await operator.fields("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--learner")
+        assert again["node"] == "n3", "the directory has never run, so it gets a name that is free"
+
+
+async def test_two_members_that_got_each_others_address(tmp_path: Path, replog: Replog) -> None:
+    """One alone would have to be where the other one is said to be; both are put right in one step."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        n2, n3 = cluster.endpoint("n2"), cluster.endpoint("n3")
+        swapped = await operator.fields("member", "set-address", f"n2={n3}", f"n3={n2}", "--unchecked")
+        assert (swapped["addresses"]["n2"], swapped["addresses"]["n3"]) == (n3, n2)
+        right = await operator.fields("member", "set-address", f"n2={n2}", f"n3={n3}")
+        assert (right["addresses"]["n2"], right["addresses"]["n3"]) == (n2, n3)
+
+
+async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) -> None:
+    """On the same machine, with an empty disk and the old address; one that was formatted as before, by hand, is none
+    of the old node's either. What is refused leaves nothing."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        other_name = cluster.endpoint("n2").replace("127.0.0.1", "localhost")
+        taken = await operator("join", str(tmp_path / "new"), "--address", other_name, "--learner")
+        assert (taken.code, f"n2 answers at {other_name}" in taken.err) == (4, True), taken.err
+        assert not any((tmp_path / "new").iterdir())
+        cluster.kill("n3")
+        assert await cluster.leader() != "n3"  # status says that nothing can be written while one is elected
+        directory, address = cluster.data_dir("n3"), cluster.endpoint("n3")
+        shutil.rmtree(directory)
+        members = [f"--member={name}={cluster.endpoint(name)}" for name in cluster.nodes]
+        cluster_id = (await operator.fields("status"))["cluster_id"]
+        assert replog("init", directory, "--node", "n3", "--cluster", cluster_id, *members).code == 0
+        joined = await operator.fields("join", str(directory), "--address", address, "--learner")
+        assert (joined["node"], joined["address"]) == ("n4", address)
+        assert (await operator.fields("member", "remove", "n3"))["addresses"]["n4"] == address
+
+
+@pytest.mark.long
+async def test_a_directory_that_was_formatted_anew_is_none_to_trust(tmp_path: Path, replog: Replog) -> None:
+    """Nothing in it shows what its node has forgotten, and nobody remembers what that had: they know the directory."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        cluster_id = (await operator.fields("status"))["cluster_id"]
+        for name in cluster.nodes:
+            await cluster.stop(name)
+        directory = cluster.data_dir("n3")
+        shutil.rmtree(directory)
+        members = [f"--member={name}={cluster.endpoint(name)}" for name in cluster.nodes]
+        assert replog("init", directory, "--node", "n3", "--cluster", cluster_id, *members).code == 0
+        for name in ("n1", "n2"):
+            await cluster.start(name)
+        rejoined = await operator.fields("rejoin", str(directory), "--learner")
+        assert (rejoined["node"], rejoined["version"]) == ("n4", 2)
+
+
+async def test_two_join_at_once(tmp_path: Path, replog: Replog) -> None:
+    """Whoever comes second takes the next name; so does one whose formatting was interrupted."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        operator = Operator(cluster, replog)
+        names: list[str] = []
+
+        async def join(folder: str, port: int) -> None:
+            words = ("join", str(tmp_path / folder), "--address", f"127.0.0.1:{port}", "--learner")
+            names.append((await operator.fields(*words))["node"])
+
+        async with trio.open_nursery() as nursery:
+            for number, port in enumerate(free_ports(4)):
+                nursery.start_soon(join, f"new{number}", port)
+        assert sorted(names) == ["n2", "n3", "n4", "n5"]
+        half = tmp_path / "half"
+        await join("half", free_ports(1)[0])
+        (half / IDENTITY_FILE).unlink()
+        await join("half", free_ports(1)[0])
+        assert names[4:] == ["n6", "n7"]

@@ -1,0 +1,191 @@
+"""Real processes whose members change under load: every acknowledged command is there, once, on those that are left."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog import LocalCluster, connect, local_cluster
+from replog.backup.disaster_recovery import make_plan
+from replog.client import ask_query, ask_status
+from replog.errors import Refused, ReplogError, SetBack, Unavailable
+from replog.joining import rejoin_directory
+from replog.ports import held
+from replog.storage.datadir.layout import ORIGIN_FILE
+from replog.storage.log.records import PROMISE_KEY
+from replog.wire.addresses import split_address
+from tests.unit.storage.log.test_corruption import flip, tamper
+
+from .load import DEADLINE_S, MACHINE, Load, check, load
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+
+
+async def change(cluster: LocalCluster, voters: list[str], learners: list[str]) -> None:
+    """A change that waits for newcomers to catch up."""
+    async with cluster.client() as client:
+        await client.change_members(voters, learners, timeout=DEADLINE_S)
+
+
+async def end(cluster: LocalCluster, *names: str) -> None:
+    for name in names:
+        cluster.kill(name)
+        await cluster.wait_ended(name)
+
+
+async def test_one_process_grows_to_five(tmp_path: Path) -> None:
+    """By two at a time, under load that never fails; a client that has stayed with its leader knows no newcomer, so
+    that one is not among the two that are lost."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        async with load(cluster) as the_load:
+            voters = ["n1"]
+            for _ in range(2):
+                newcomers = [await cluster.join(is_learner=True), await cluster.join(is_learner=True)]
+                voters += newcomers
+                await change(cluster, voters, [])
+                await the_load.goes_on()
+            assert voters == ["n1", "n2", "n3", "n4", "n5"]
+            leader = await cluster.leader()
+            await end(cluster, *[name for name in voters if name != leader][:2])
+            await the_load.goes_on()
+        await checked(cluster, the_load)
+
+
+@pytest.mark.long
+async def test_all_processes_are_replaced(tmp_path: Path) -> None:
+    """{1,2,3} -> {4,5,6} in one step; the client was given the founders, which are gone for good."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        async with load(cluster) as the_load:
+            newcomers = [await cluster.join(is_learner=True) for _ in range(3)]
+            await change(cluster, newcomers, [])
+            await the_load.goes_on()
+            await end(cluster, "n1", "n2", "n3")
+            await the_load.goes_on(300)
+            for name in newcomers:
+                await end(cluster, name)
+                await cluster.start(name)
+            await the_load.goes_on()
+        await checked(cluster, the_load)
+
+
+async def test_a_dead_process_is_replaced(tmp_path: Path) -> None:
+    """Its disk is lost: a newcomer takes its place in one step, and the cluster survives another loss."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        async with load(cluster) as the_load:
+            dead = await cluster.leader()
+            await end(cluster, dead)
+            left = [name for name in ("n1", "n2", "n3") if name != dead]
+            await the_load.goes_on()
+            newcomer = await cluster.join(is_learner=True)
+            await change(cluster, [*left, newcomer], [])
+            await end(cluster, left[0])
+            await the_load.goes_on()
+        await checked(cluster, the_load)
+
+
+@pytest.mark.long
+async def test_a_process_that_distrusts_its_log_rejoins_with_its_state(tmp_path: Path) -> None:
+    """n3's promise is damaged: it comes back as n4, with no piece of a state fetched, and its vote is needed."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        async with load(cluster) as the_load:
+            await cluster.stop("n3")
+            tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
+            await cluster.start("n3")
+            assert not (await ask_status(cluster.endpoint("n3"))).is_voting
+            async with cluster.client() as client:
+                with pytest.raises(Refused, match="another process"):
+                    await rejoin_directory(client, cluster.data_dir("n3"))
+                await cluster.stop("n3")
+                found = await rejoin_directory(client, cluster.data_dir("n3"))
+                assert (found.was, found.was_voter, found.members.learners) == ("n3", True, ("n4",))
+                assert found.members.addresses["n4"] == cluster.endpoint("n3")
+                await cluster.start("n3")
+                await client.change_members(["n1", "n2", "n4"], timeout=DEADLINE_S)
+            assert (await ask_status(cluster.endpoint("n3"))).counters["chunks_stored"] == 0
+            await end(cluster, "n1")
+            await the_load.goes_on()
+        await checked(cluster, the_load)
+
+
+@pytest.mark.long
+async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> None:
+    """A snapshot of n3 takes its place, as nothing on the disk shows; the others remember what it has voted for."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "nodes") as cluster:
+        async with load(cluster) as the_load:
+            await cluster.stop("n3")
+            shutil.copytree(cluster.data_dir("n3"), tmp_path / "snapshot")
+            await cluster.start("n3")
+            await end(cluster, "n2")  # so that n3 is needed for every vote
+            await the_load.goes_on()
+            await cluster.start("n2")
+            await cluster.stop("n3")
+            shutil.rmtree(cluster.data_dir("n3"))
+            shutil.copytree(tmp_path / "snapshot", cluster.data_dir("n3"))
+            (cluster.data_dir("n3") / ORIGIN_FILE).unlink()  # else it would say that this is a copy
+            with suppress(ReplogError):
+                await cluster.start("n3")
+            assert await cluster.wait_ended("n3") == SetBack.exit_code
+            assert "has forgotten what" in cluster.log_path("n3").read_text()
+            await cluster.start("n3")
+            assert not (await ask_status(cluster.endpoint("n3"))).is_voting
+            await the_load.goes_on()
+        await checked(cluster, the_load)
+
+
+@pytest.mark.long
+async def test_a_cluster_is_started_with_the_members_that_it_had(tmp_path: Path) -> None:
+    """One joined and one was removed since it was founded: who starts it again need not know. Whoever is down meanwhile
+    finds its port free."""
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
+        assert await cluster.join() == "n4"
+        await cluster.stop("n4")
+        with pytest.raises(OSError, match="in use"):
+            held(split_address(cluster.endpoint("n4"))[1])
+        await cluster.start("n4")
+        await cluster.remove("n2")
+        assert (cluster.nodes, sorted(cluster.pids)) == (("n1", "n3", "n4"), ["n1", "n3", "n4"])
+        before = cluster.endpoints
+    async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster, cluster.client() as client:
+        assert (cluster.nodes, cluster.endpoints) == (("n1", "n3", "n4"), before)
+        assert (await client.members()).voters == cluster.nodes
+        assert not (tmp_path / "n2").exists()
+
+
+async def test_a_witness_brings_back_what_only_a_dead_process_had(tmp_path: Path) -> None:
+    """n3 keeps the log and no state. n2 was away when n1 dies, and has all of it from n3; nobody else could lead."""
+    async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
+        assert [await cluster.join(), await cluster.join(is_witness=True)] == ["n2", "n3"]
+        async with load(cluster) as the_load:
+            await end(cluster, "n2")
+            await the_load.goes_on(1_000)
+            await end(cluster, "n1")
+            await cluster.start("n2")
+            await the_load.goes_on()
+            assert await cluster.leader() == "n2"
+            with pytest.raises(Unavailable, match="witness"):
+                await ask_query(cluster.endpoint("n3"), b"total")
+            async with connect([cluster.endpoint("n3")]) as client:
+                acknowledged = len(the_load.acknowledged)  # it goes on while the answer is on its way
+                assert int(await client.query(b"total", consistency="stale")) >= acknowledged
+                assert (await client.members()).witnesses == ("n3",)
+            assert (await ask_status(cluster.endpoint("n3"))).role == "witness"
+        await cluster.start("n1")
+        await end(cluster, "n3")
+        await checked(cluster, the_load)
+    plan = make_plan([tmp_path / "n3"])
+    assert (plan.begins_with, plan.directories[0].state_through) == ("", None)
+    assert "witness" in plan.directories[0].problem
+
+
+async def checked(cluster: LocalCluster, the_load: Load) -> None:
+    """No call of the load has failed, and what it was told is so, on every process that runs."""
+    errors: list[ReplogError] = the_load.errors
+    assert not errors, errors[:3]
+    acknowledged = Load(the_load.client)
+    acknowledged.acknowledged = list(the_load.acknowledged)
+    with trio.fail_after(DEADLINE_S):
+        await check(cluster, acknowledged)

@@ -1,0 +1,170 @@
+"""Log-ins: counted however they come, found however they are typed, known wherever they are asked for."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections import Counter
+from pathlib import Path
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from shop_sm.commands import SignUp
+from shop_sm.model.validation import one_name
+from shop_sm.web.services.authentication import ATTEMPTS_MAX
+from tests.unit.shop_sm.shop_under_test import ShopUnderTest
+
+from .visiting import PASSWORD, QUICK, Town, open_town
+
+
+async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
+    """Forty wrong passwords at once are told the same as forty in a row."""
+    await town.customer()
+    statuses: Counter[int] = Counter()
+
+    async def guess(number: int) -> None:
+        login = {"name": "Ann", "password": f"a guess {number}"}
+        statuses[(await town.visit().send("POST", "/api/sessions", json=login)).status] += 1
+
+    async with trio.open_nursery() as nursery:
+        for number in range(40):
+            nursery.start_soon(guess, number)
+    assert statuses[401] <= ATTEMPTS_MAX + 1  # two are hashed at once
+    assert statuses[429] == 40 - statuses[401]
+
+
+@pytest.mark.parametrize(
+    ("stranger", "owner", "status"),
+    [
+        ("192.0.2.1", "192.0.2.2", 201),
+        ("192.0.2.1", "::ffff:192.0.2.1", 429),
+        ("2001:db8::1", "2001:db8:0:1::1", 201),
+        ("2001:db8::1", "2001:db8::2", 429),
+    ],
+)
+async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str, status: int) -> None:
+    """His wrong passwords are counted by his network, however many addresses that has."""
+    await town.customer()
+    guesser, ann = town.visit(), town.visit()
+    guesser.address, ann.address = stranger, owner
+    for _ in range(ATTEMPTS_MAX + 1):
+        answer = await guesser.send("POST", "/api/sessions", json={"name": "Ann", "password": "wrong horse"})
+    assert answer.status == 429
+    assert (await ann.send("POST", "/api/sessions", json={"name": "Ann", "password": PASSWORD})).status == status
+
+
+async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each has tries of its own, and all together have not many more."""
+    monkeypatch.setattr("shop_sm.web.services.authentication.ATTEMPTS_FROM_ANYWHERE_MAX", 20)
+    town = await open_town(tmp_path)
+    statuses = []
+    for number in range(30):
+        guesser = town.visit()
+        guesser.address = f"192.0.2.{number}"
+        login = {"name": "Ann", "password": f"a guess {number}"}
+        statuses.append((await guesser.send("POST", "/api/sessions", json=login)).status)
+    assert statuses == [401] * 20 + [429] * 10
+
+
+async def test_a_name_is_one_however_a_keyboard_writes_it(town: Town) -> None:
+    """Composed on her telephone, in pieces on her computer; the password too."""
+    pieces = {
+        "name": unicodedata.normalize("NFD", "Zo\u00e9"),
+        "password": unicodedata.normalize("NFD", "caf\u00e9 noir"),
+    }
+    composed = {name: unicodedata.normalize("NFC", text) for name, text in pieces.items()}
+    assert pieces != composed
+    made = await town.visit().send("POST", "/api/customers", json=pieces)
+    for login in (pieces, composed):
+        found = await town.visit().send("POST", "/api/sessions", json=login)
+        assert found.json["customer"] == made.json["customer"]
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["Ann\u200b", " Ann\n", "A\0nn", "\uff21nn", "An\u034fn", "\u202eAnn", "Ann\u3164", "A\ufe0fnn", "Ann\u2800"],
+)
+async def test_nobody_has_a_name_that_looks_like_anothers(town: Town, name: str) -> None:
+    """It is taken; and she who types it so herself, from a web page say, is let in."""
+    ann = await town.visit().send("POST", "/api/customers", json={"name": "Ann", "password": PASSWORD})
+    other = await town.visit().send("POST", "/api/customers", json={"name": name, "password": "another horse"})
+    assert (other.status, other.json["code"]) == (409, "NameTaken")
+    found = await town.visit().send("POST", "/api/sessions", json={"name": name, "password": PASSWORD})
+    assert found.json["customer"] == ann.json["customer"]
+
+
+@pytest.mark.parametrize("name", [" ", "\u200b", "\0", "\u3164 \u2800"])
+async def test_a_name_can_be_seen(town: Town, name: str) -> None:
+    """Nobody is called nothing."""
+    answer = await town.visit().send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
+    assert (answer.status, answer.json["code"]) == (422, "InvalidField")
+
+
+async def test_an_account_from_before_is_found_under_its_old_name(town: Town) -> None:
+    """It was stored as it was typed."""
+    town.log.shop.do(SignUp("c-1", "Ann  \uff21", QUICK.hash(PASSWORD)))
+    found = await town.visit().send("POST", "/api/sessions", json={"name": "Ann  \uff21", "password": PASSWORD})
+    assert found.json["customer"] == "c-1"
+
+
+@given(st.text())
+def test_a_name_has_one_spelling(name: str) -> None:
+    """Spelled again it stays as it is."""
+    assert one_name(one_name(name)) == one_name(name)
+
+
+async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The nearest replica is behind and has never heard of her."""
+    behind, query = ShopUnderTest(), town.log.query
+
+    async def lagging(request: bytes, *, consistency: str, timeout: float) -> bytes:  # noqa: ASYNC109 - as the client's
+        if consistency == "stale":
+            return behind.applier.query(request)
+        return await query(request, consistency=consistency, timeout=timeout)
+
+    monkeypatch.setattr(town.log, "query", lagging)
+    visit = town.visit()
+    await visit.post("/sign-in", name="Ann", password=PASSWORD, new="yes", next="/orders")
+    assert (await visit.get("/orders")).status == 200
+
+
+async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
+    """By a button on every page."""
+    ann = await town.customer()
+    telephone = town.visit()
+    telephone.cookies = dict(ann.cookies)
+    assert 'name="everywhere"' in (await ann.get("/")).text
+    await ann.post("/sign-out", everywhere="yes")
+    assert (await telephone.get("/orders")).location == "/sign-in?next=/orders"
+
+
+@pytest.mark.parametrize("field", ["name", "password"])
+@pytest.mark.parametrize("button", [{}, {"new": "yes"}])
+async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
+    town: Town, monkeypatch: pytest.MonkeyPatch, field: str, button: dict[str, str]
+) -> None:
+    """To put some thousands of them in order takes Unicode's rules seconds, in which a process answers nobody else."""
+    lengths: list[int] = []
+
+    def watched(text: str) -> str:
+        lengths.append(len(text))
+        return text
+
+    for function in ("one_name", "one_spelling"):
+        monkeypatch.setattr(f"shop_sm.web.services.authentication.{function}", watched)
+    form = {"name": "Ann", "password": PASSWORD} | {field: "a" + "\u0300\u0316" * 4_000} | button
+    answer = await town.visit().post("/sign-in", **form)
+    assert (answer.status, f"A {field} has at most 200 characters" in answer.words) == (422, True)
+    assert max(lengths, default=0) <= 200
+
+
+async def test_a_name_that_is_taken_may_be_ones_own(town: Town) -> None:
+    """She forgot that she has an account, or its password: the page says what to do in either case."""
+    await town.customer()
+    page = await town.visit().post("/sign-in", name="Ann", password="something else", new="yes", next="/")
+    assert page.status == 409
+    assert "add something that tells them apart. If it is you, log in" in page.words

@@ -1,0 +1,207 @@
+"""The API as programs use it: orders once under a key, each customer's own, refusals and failures as problems."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from replog.errors import Unavailable
+from tests.unit.shop_sm.memory_log import Receipt
+
+from .visiting import Town, Visit
+
+TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
+
+
+async def test_a_key_makes_one_order(town: Town) -> None:
+    """The same request again answers as before; with another body it is refused; without a key it is another order."""
+    ann = await town.customer()
+    first = await ann.send("POST", "/api/orders", json=TEA, idempotency_key="k-1")
+    assert first.status == 201
+    again = await ann.send("POST", "/api/orders", json=TEA, idempotency_key="k-1")
+    assert (again.status, again.json, again.location) == (201, first.json, first.location)
+    other = await ann.send("POST", "/api/orders", json=TEA | {"ship_to": "Rome"}, idempotency_key="k-1")
+    assert (other.status, other.json["code"]) == (422, "KeyReused")
+    assert (await ann.send("POST", "/api/orders", json=TEA)).json["order"] != first.json["order"]
+    assert len((await ann.get("/api/orders")).json["orders"]) == 2
+
+
+async def test_an_order_from_cart_to_delivery(town: Town) -> None:
+    """What the cart says is what is paid; a merchant sends it."""
+    ann, merchant = await town.customer(), await town.merchant()
+    cart = (await ann.send("PUT", "/api/cart/sencha", json={"quantity": 2})).json
+    placed = await ann.send("POST", "/api/orders", json=TEA | {"total_minor": cart["total_minor"]})
+    assert placed.json["total_minor"] == cart["total_minor"] == 3046 + 583
+    where = placed.location
+    assert (await ann.send("POST", f"{where}/payment", json={"card": "4000 0000 0000 0002"})).json[
+        "code"
+    ] == "CardDeclined"
+    card = {"card": "4000 0000 0000 0119", "attempt": "2"}
+    assert (await ann.send("POST", f"{where}/payment", json=card)).json["status"] == "paid"
+    assert (await ann.send("POST", f"{where}/payment", json=card)).json["status"] == "paid"
+    assert town.payments() == {f"{placed.json['order']}~2-{cart['total_minor']:x}"}
+    assert (await ann.send("POST", f"{where}/shipment")).status == 403
+    assert (await merchant.send("POST", f"{where}/shipment")).json["status"] == "shipped"
+    assert (await merchant.send("POST", f"{where}/delivery")).json["status"] == "delivered"
+    late = await ann.send("POST", f"{where}/cancellation", json={})
+    assert (late.status, late.json["code"]) == (409, "TransitionRefused")
+
+
+async def test_a_customer_sees_only_what_is_hers(town: Town) -> None:
+    """Another's order is as unknown as one that is not there, whatever is asked of it."""
+    ann, eve = await town.customer(), await town.customer("Eve")
+    where = (await ann.send("POST", "/api/orders", json=TEA)).location
+    for method, url, body in [
+        ("GET", where, None),
+        ("POST", f"{where}/payment", {"card": "4242424242424242"}),
+        ("POST", f"{where}/cancellation", {}),
+    ]:
+        answer = await eve.send(method, url, json=body)
+        assert (answer.status, answer.json["code"]) == (404, "NotFound"), url
+    assert (await eve.get("/api/orders")).json["orders"] == []
+    assert (await eve.get("/api/orders?status=paid")).status == 403
+    assert (await town.visit().get(where)).status == 401
+
+
+async def test_an_etag_spares_what_is_known(town: Town) -> None:
+    """It changes with the price and with the stock."""
+    ann = await town.customer()
+    tag = (await ann.get("/api/products/sencha")).headers["etag"]
+    unchanged = await ann.send("GET", "/api/products/sencha", if_none_match=tag)
+    assert (unchanged.status, unchanged.body, unchanged.headers) == (304, b"", {"etag": tag})
+    for known in (f'"0.0", W/{tag}', "*"):  # as a proxy that packs its answers has it
+        assert (await ann.send("GET", "/api/products/sencha", if_none_match=known)).status == 304
+    await ann.send("POST", "/api/orders", json=TEA)
+    assert (await ann.send("GET", "/api/products/sencha", if_none_match=tag)).status == 200
+
+
+async def test_pages_go_on_where_the_last_one_ended(town: Town) -> None:
+    """Every product once, whatever the size of a page."""
+    visit, after, found = town.visit(), "", []
+    while True:
+        page = (await visit.get(f"/api/products?limit=3&after={after}")).json
+        found += [one["sku"] for one in page["products"]]
+        after = page["next"]
+        if not after:
+            break
+    assert found == sorted(set(found))
+    assert len(found) == 15
+
+
+async def test_a_log_out_everywhere_ends_every_token(town: Town) -> None:
+    """Also that of a second device."""
+    ann = await town.customer()
+    other = town.visit()
+    login = await other.send("POST", "/api/sessions", json={"name": "Ann", "password": "correct horse"})
+    other.headers["authorization"] = f"Bearer {login.json['token']}"
+    assert (await other.get("/api/cart")).status == 200
+    await ann.send("DELETE", "/api/sessions")
+    assert (await other.get("/api/cart")).status == 401
+
+
+async def test_passwords_can_be_tried_some_times_only(town: Town) -> None:
+    """A wrong name and a wrong password are told alike, and the eleventh attempt has to wait."""
+    await town.customer()
+    visit = town.visit()
+    wrong = {"name": "Ann", "password": "wrong horse"}
+    texts = {(await visit.send("POST", "/api/sessions", json=wrong | {"name": name})).text for name in ("Ann", "Bob")}
+    assert len(texts) == 1
+    answers = [await visit.send("POST", "/api/sessions", json=wrong) for _ in range(10)]
+    assert [one.status for one in answers] == [401] * 9 + [429]
+    assert int(answers[-1].headers["retry-after"]) > 0
+
+
+async def test_a_shop_without_a_log_says_so(town: Town) -> None:
+    """503 with Retry-After if nothing was done; 504 with the order's own URL if it may have been."""
+    ann = await town.customer()
+    town.log.trouble = 1.0
+    seen = set()
+    for number in range(12):
+        answer = await ann.send("POST", "/api/orders", json=TEA, prefer="wait=0", idempotency_key=f"k-{number}")
+        seen.add(answer.status)
+        assert answer.headers["content-type"] == "application/problem+json"
+        assert answer.headers["retry-after"]
+        assert answer.json["instance"].startswith("/api/orders/")
+    assert seen == {503, 504}
+
+
+async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
+    """An order without a key is another one when it is sent again; everything else is done once."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where = (await ann.send("POST", "/api/orders", json=TEA)).location
+    town.log.trouble = 1.0
+    requests: list[tuple[Visit, str, str, dict[str, Any], str]] = [
+        (ann, "POST", "/api/orders", TEA, "without an Idempotency-Key the same again is another one"),
+        (ann, "POST", f"{where}/payment", {"card": "4242424242424242"}, "it counts once"),
+        (ann, "PUT", "/api/cart/sencha", {"quantity": 1}, "it counts once"),
+        (merchant, "POST", "/api/products/sencha/adjustments", {"delta": 1, "reference": "d-1"}, "it counts once"),
+    ]
+    for visit, method, url, body, words in requests:
+        for _ in range(20):
+            answer = await visit.send(method, url, json=body, prefer="wait=0")
+            assert answer.json["instance"].startswith("/api/")
+            if answer.status == 504:
+                break
+        assert words in answer.json["detail"], url
+
+
+async def test_what_was_done_is_not_called_undone(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The order was cancelled, and then nobody could be asked where it stands."""
+    ann, submit, query = await town.customer(), town.log.submit, town.log.query
+    where = (await ann.send("POST", "/api/orders", json=TEA)).location
+
+    async def silent(request: bytes, *, consistency: str, timeout: float) -> bytes:  # noqa: ASYNC109 - as the client's
+        raise Unavailable("no leader")
+
+    async def last(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        monkeypatch.setattr(town.log, "query", silent)
+        return await submit(payload, timeout=timeout)
+
+    monkeypatch.setattr(town.log, "submit", last)
+    answer = await ann.send("POST", f"{where}/cancellation", json={})
+    assert (answer.status, answer.json["instance"]) == (504, where)
+    monkeypatch.setattr(town.log, "query", query)
+    assert (await ann.get(where)).json["status"] == "cancelled"
+
+
+async def test_an_empty_key_protects_nobody_and_says_so(town: Town) -> None:
+    """A program whose variable was empty would order twice."""
+    ann = await town.customer()
+    for key in ("", '""', " "):
+        answer = await ann.send("POST", "/api/orders", json=TEA, idempotency_key=key)
+        assert (answer.status, answer.json["code"]) == (400, "EmptyKey")
+    assert (await ann.get("/api/orders")).json["orders"] == []
+
+
+async def test_nobody_changes_a_product_that_he_has_not_seen(town: Town) -> None:
+    """Two merchants with one page each, by ``If-Match`` and at the desk; what was sold meanwhile is no matter."""
+    merchant, where, page = await town.merchant(), "/api/products/sencha", "/desk/products/sencha"
+    tag = (await merchant.get(where)).headers["etag"]
+    form = (await merchant.get(page)).fields(page)
+    await merchant.send("POST", "/api/orders", json=TEA)
+    dearer = {"name": "Sencha", "price_minor": 1_380, "currency": "EUR"}
+    for _ in range(2):  # the answer was lost
+        assert (await merchant.send("PUT", where, json=dearer, if_match=tag)).status == 200
+    assert (await merchant.send("PUT", where, json=dearer | {"price_minor": 1}, if_match=tag)).status == 412
+    assert (await merchant.send("DELETE", where, if_match=tag)).status == 412
+    assert (await merchant.post(page, **form)).status == 412
+    assert (await merchant.send("PUT", where, json=dearer | {"price_minor": 1}, if_none_match="*")).status == 412
+    new = (await merchant.get("/desk/products")).fields("/desk/products") | {"sku": "sencha", "name": "X", "price": "1"}
+    assert (await merchant.post("/desk/products", **new)).status == 412
+    assert town.log.shop.product("sencha").price_minor == 1_380
+    assert (await merchant.send("PUT", where, json=dearer | {"price_minor": 1_390}, if_match="*")).status == 200
+    assert (await merchant.send("PUT", f"{where}-2", json=dearer, if_match="*")).status == 412
+    assert (await merchant.send("PUT", f"{where}-2", json=dearer, if_none_match="*")).status == 200
+
+
+async def test_a_misspelt_field_is_refused_and_not_passed_over(town: Town) -> None:
+    """Without its ``lines`` a cancellation is of the whole order, an order without its ``total_minor`` takes any."""
+    ann = await town.customer()
+    assert (await ann.send("POST", "/api/orders", json=TEA | {"total": 1})).status == 422
+    where = (await ann.send("POST", "/api/orders", json=TEA)).location
+    answer = await ann.send("POST", f"{where}/cancellation", json={"line": TEA["lines"]})
+    assert (answer.status, answer.json["code"]) == (422, "InvalidRequest")
+    assert "`line`" in answer.json["detail"]
+    assert (await ann.get(where)).json["status"] == "placed"
+    assert len((await ann.get("/api/orders")).json["orders"]) == 1

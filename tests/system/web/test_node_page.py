@@ -1,0 +1,109 @@
+"""A node's own page in Chromium: the verdict first, live while a node dies, quiet, and readable on a telephone.
+
+``make web`` brings what it needs and runs it; without that it is skipped.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from replog import LocalCluster, ask_status, local_cluster
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
+
+CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
+SHOTS = os.environ.get("REPLOG_SCREENSHOTS")
+"""A folder for a picture of each state, to be looked at."""
+PHONE = {"viewport": {"width": 390, "height": 844}, "color_scheme": "dark"}
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
+
+
+@pytest.fixture(autouse=True)
+def browser_is_there() -> None:
+    pytest.importorskip("playwright", reason="playwright is not installed: `make web` brings it")
+    if CHROMIUM is None:
+        pytest.skip("there is no Chromium on this machine: apt-get install chromium")
+
+
+def shot(page: Page, name: str) -> None:
+    if SHOTS:
+        page.screenshot(path=Path(SHOTS) / f"{name}.png", full_page=True)
+
+
+class Visitor:
+    """Somebody with some windows; what the browser complains of is kept."""
+
+    def __init__(self, browser: Browser) -> None:
+        self.browser = browser
+        self.complaints: list[str] = []
+
+    def open(self, address: str, **context: Any) -> Page:
+        page = self.browser.new_context(**context).new_page()
+        page.set_default_timeout(20_000)
+        page.on("pageerror", lambda error: self.complaints.append(str(error)))
+        page.on("console", lambda said: self.complaints.append(said.text) if said.type == "error" else None)
+        page.goto(f"http://{address}/")
+        return page
+
+
+def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str]:
+    """The page of a follower through the death of the leader; then that of the dead one."""
+    from playwright.sync_api import sync_playwright
+
+    follower = next(name for name in pages if name != leader)
+    with sync_playwright() as play:
+        visitor = Visitor(play.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"]))
+        page, phone = visitor.open(pages[follower]), visitor.open(pages[follower], **PHONE)
+        of_the_dead = visitor.open(pages[leader])
+        for window in (page, phone, of_the_dead):
+            window.locator("body.healthy").wait_for()
+        assert f"{leader} leads, writes OK" in page.locator("h1").inner_text()
+        assert page.locator("#nodes tbody tr").count() == 3
+        page.get_by_text("began to lead").first.wait_for()
+        page.locator("figure .now", has_text="ms").first.wait_for()
+        shot(page, "healthy")
+        complaints, visitor.complaints = visitor.complaints, []
+        cluster.kill(leader)
+        page.locator("body.degraded").wait_for()
+        assert "one more failure stops writes" in page.locator("h1").inner_text()
+        assert page.locator("tr.is-down .name").inner_text() == leader
+        assert leader in page.locator("#steps").inner_text()
+        shot(page, "degraded")
+        phone.locator("body.degraded").wait_for()
+        assert phone.evaluate("document.documentElement.scrollWidth") <= 390
+        shot(phone, "phone")
+        of_the_dead.locator("body.unknown").wait_for()
+        assert "does not answer" in of_the_dead.locator("h1").inner_text()
+        assert of_the_dead.locator("#leader a").count() == 2
+        shot(of_the_dead, "stale")
+        visitor.browser.close()
+    return complaints
+
+
+async def test_the_page_says_how_the_cluster_is() -> None:
+    """As it is, in one sentence; and nothing that the page's own rules forbid was tried."""
+    settings = {"admin": {"address": "127.0.0.1:0"}}
+    async with local_cluster(
+        state_machine="tests.system.processes.ledger_machine:Ledger", settings=settings
+    ) as cluster:
+        pages = {name: (await ask_status(cluster.endpoint(name))).admin_address for name in cluster.nodes}
+        leader = await cluster.leader()
+        async with cluster.client() as client, trio.open_nursery() as nursery:
+
+            async def keep_busy() -> None:
+                while True:
+                    await client.submit(b"a", timeout=20.0)
+                    await trio.sleep(0.01)
+
+            nursery.start_soon(keep_busy)
+            complaints = await trio.to_thread.run_sync(watch, pages, leader, cluster)
+            nursery.cancel_scope.cancel()
+    assert complaints == []

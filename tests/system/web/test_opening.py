@@ -1,0 +1,55 @@
+"""When a web process begins to serve."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from shop_sm import Shop, replicas
+from shop_sm.web import app
+from shop_sm.web.app import Shopfront, WebOptions
+from shop_sm.web.services.payments import TestProvider
+from tests.unit.node.stage import stage
+from tests.unit.shop_sm.test_replicas import OlderShop
+
+from .visiting import Visit
+
+
+async def test_a_shop_opens_when_all_replicas_know_its_commands(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Before that everybody is told to come again, and nothing is sent to the replicas; after it nobody has to do
+    anything."""
+    monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
+    monkeypatch.setattr(app, "OPENS_WITHIN_S", 0.1)
+    told, (say, hear) = [], trio.open_memory_channel[dict[str, Any]](2)
+
+    async def tell(message: Any) -> None:
+        told.append(message["type"])
+
+    async with stage(tmp_path, count=1, machine=lambda _number: OlderShop()) as cluster:
+        front = Shopfront(WebOptions(cluster.endpoints, "s" * 40, TestProvider()))
+        visit = Visit(front)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(front, {"type": "lifespan"}, hear.receive, tell)
+            await say.send({"type": "lifespan.startup"})
+            while not told:  # noqa: ASYNC110 - a server waits for it in the same way
+                await trio.sleep(0.01)
+            before = cluster[1].digest
+            page = await visit.get("/")
+            assert (page.status, page.headers["retry-after"]) == (503, "1")
+            assert "One moment" in page.words
+            answer = await visit.get("/api/products")
+            assert (answer.status, answer.json["code"]) == (503, "NotOpenYet")
+            assert cluster[1].digest == before
+            await cluster[1].stop()
+            cluster[1].machine = Shop()
+            await cluster[1].start()
+            with trio.fail_after(10):
+                while (await visit.get("/")).status != 200:  # noqa: ASYNC110 - as a browser does
+                    await trio.sleep(0.01)
+            await say.send({"type": "lifespan.shutdown"})
+    assert told == ["lifespan.startup.complete", "lifespan.shutdown.complete"]

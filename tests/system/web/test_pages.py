@@ -1,0 +1,793 @@
+"""The pages without a browser and without script: whatever is sent twice, there is one order and one payment."""
+
+from __future__ import annotations
+
+import html
+import re
+from pathlib import Path
+
+import pytest
+
+from replog.errors import OutcomeUnknown, Unavailable
+from shop_sm.answers import OrderAnswer
+from shop_sm.commands import (
+    AdjustStock,
+    CancelOrder,
+    PayOrder,
+    PlaceOrder,
+    PutProduct,
+    SetTerms,
+    ShipOrder,
+    Wanted,
+    WithdrawProduct,
+)
+from shop_sm.limits import LINES_MAX, PAYMENTS_TRIED_MAX
+from shop_sm.queries import OrderQuery
+from shop_sm.web.pages.storefront import PRODUCTS_A_PAGE
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference_of
+from shop_sm.web.services.retrying_client import PatientShop
+from tests.unit.shop_sm.memory_log import Receipt
+
+from .visiting import PASSWORD, Answer, Town, Visit, open_town
+
+ADDRESS = "Ann, 12 Mill Lane, Totnes"
+
+
+async def to_the_check_out(visit: Visit, name: str = "Ann") -> Answer:
+    """A guest fills the cart, makes an account on the way, and sees the last page before the order."""
+    await visit.post("/cart", **{"quantity:sencha": "2"})
+    answer = await visit.post("/cart", **{"quantity:kyusu": "1", "checkout": "yes"})
+    assert answer.location == "/checkout"
+    answer = await visit.get("/checkout")
+    assert answer.location == "/sign-in?next=/checkout"
+    answer = await visit.post("/sign-in", name=name, password=PASSWORD, new="yes", next="/checkout")
+    assert answer.location == "/checkout"
+    return await visit.get("/checkout")
+
+
+async def buy(visit: Visit) -> Answer:
+    """As far as the page that asks for a card."""
+    page = await to_the_check_out(visit)
+    placed = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
+    return await visit.get(placed.location)
+
+
+def order_of(town: Town, page: Answer) -> OrderAnswer:
+    name = page.text.partition("/orders/")[2].partition("/")[0]
+    order = town.log.shop.ask(OrderQuery(name))
+    assert isinstance(order, OrderAnswer), order
+    return order
+
+
+def orders(town: Town) -> int:
+    return sum(one.orders for one in town.log.shop.totals().currencies)
+
+
+async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
+    """The cart of the cookie becomes the customer's, and the order empties it."""
+    visit = town.visit()
+    page = await buy(visit)
+    order = order_of(town, page)
+    assert [(line.sku, line.quantity) for line in order.lines] == [("sencha", 2), ("kyusu", 1)]
+    assert order.ship_to == ADDRESS
+    pay = f"/orders/{order.order}/pay"
+    paid = await visit.post(pay, **page.fields(pay))
+    assert "Thank you" in (await visit.get(paid.location)).text
+    assert "There is nothing in it yet" in (await visit.get("/cart")).text
+
+
+async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
+    """She had three teas in the cart at home, and puts one and a pot into it on the train before she logs in."""
+    home, train = await town.customer(), town.visit()
+    await home.post("/cart", **{"quantity:sencha": "3", "quantity:matcha": "1"})
+    await train.post("/cart", **{"quantity:sencha": "1", "quantity:matcha": "2", "quantity:kyusu": "1"})
+    await train.post("/sign-in", name="Ann", password=PASSWORD)
+    cart = (await home.get("/api/cart")).json
+    assert {line["sku"]: line["quantity"] for line in cart["lines"]} == {"sencha": 3, "matcha": 2, "kyusu": 1}
+
+
+async def test_clicks_that_come_twice_count_once(town: Town) -> None:
+    """Order and pay, each sent three times, and the back button after it."""
+    visit = town.visit()
+    page = await to_the_check_out(visit)
+    form = page.fields("/checkout") | {"ship_to": ADDRESS}
+    places = {(await visit.post("/checkout", **form)).location for _ in range(3)}
+    (where,) = places
+    page = await visit.get(where)
+    for _ in range(3):
+        await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
+    assert (await visit.post("/checkout", **form)).location == where
+    assert orders(town) == 1
+    assert len(town.payments()) == 1
+
+
+@pytest.mark.parametrize("is_midnight_between", [False, True])
+async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool) -> None:
+    """Both had the check-out open. The second one comes to the first one's order, or hears that the cart is gone."""
+    visit = town.visit()
+    first = (await to_the_check_out(visit)).fields("/checkout")
+    if is_midnight_between:
+        monkeypatch.setattr("time.strftime", lambda *_: "991231")
+    second = (await visit.get("/checkout")).fields("/checkout")
+    where = (await visit.post("/checkout", **first, ship_to=ADDRESS)).location
+    answer = await visit.post("/checkout", **second, ship_to=ADDRESS)
+    if is_midnight_between:
+        assert "Your cart has changed since you looked" in answer.words
+    else:
+        assert answer.location == where
+    assert orders(town) == 1
+
+
+@pytest.mark.parametrize("changes", [{}, {"quantity:sencha": "3", "quantity:kyusu": "2"}])
+async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[str, str]) -> None:
+    """Both had the cart's page open: the second would fill the cart again that the first has emptied."""
+    ann = await town.customer()
+    await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
+    first, second = [(await ann.get("/cart")).fields("/cart") | {"checkout": "yes"} for _ in range(2)]
+    for _ in range(2):  # the answer was lost
+        assert (await ann.post("/cart", **first | changes)).status == 303
+    await ann.post("/checkout", **(await ann.get("/checkout")).fields("/checkout"), ship_to=ADDRESS)
+    answer = await ann.post("/cart", **second)
+    assert answer.status == 409
+    assert "Your cart has changed since you looked" in answer.words
+    assert "There is nothing in it yet" in answer.words
+    assert (await ann.get("/checkout")).location == "/cart"
+    assert orders(town) == 1
+
+
+async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
+    """The bank is not asked, and the page says what became of the order."""
+    visit = town.visit()
+    page = await buy(visit)
+    where = f"/orders/{order_of(town, page).order}"
+    await visit.post(f"{where}/cancel")
+    answer = await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
+    assert answer.status == 409
+    assert "is cancelled" in answer.words
+    assert "You have not been charged" in answer.words
+    assert not town.payments("authorised")
+
+
+async def test_a_customers_cart_is_no_guests(town: Town) -> None:
+    """She ordered it and logged out, and its page is open still: it would be her cart again at the next log-in."""
+    ann = await town.customer()
+    await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
+    older = (await ann.get("/cart")).fields("/cart") | {"checkout": "yes"}
+    await ann.post("/checkout", **(await ann.get("/checkout")).fields("/checkout"), ship_to=ADDRESS)
+    await ann.post("/sign-out")
+    assert (await ann.post("/cart", **older)).location == "/sign-in?next=/cart"
+    await ann.post("/sign-in", name="Ann", password=PASSWORD)
+    assert "There is nothing in it yet" in (await ann.get("/cart")).words
+
+
+async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
+    """Or it could be that of another customer's next one, who would be sent to an order that is not hers."""
+    visit = town.visit()
+    form = (await to_the_check_out(visit)).fields("/checkout") | {"order": "251224-ABCDEFGHIJ", "ship_to": ADDRESS}
+    assert (await visit.post("/checkout", **form)).status == 422
+    assert orders(town) == 0
+
+
+async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(town: Town) -> None:
+    """The back button, another address, the button again: the order stands as it was placed, and its page says so."""
+    visit = town.visit()
+    form = (await to_the_check_out(visit)).fields("/checkout")
+    first = await visit.post("/checkout", **form, ship_to=ADDRESS)
+    second = await visit.post("/checkout", **form, ship_to="Ann, 3 New Street, Rome")
+    assert second.location.startswith(first.location)
+    page = await visit.get(second.location)
+    assert "what you changed since is not in it" in page.words
+    assert ADDRESS in page.words
+    assert orders(town) == 1
+
+
+async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None:
+    """Nothing, things of two currencies, what was withdrawn meanwhile: no page asks for 0.00, each says what to do."""
+    shop, visit = town.log.shop, town.visit()
+    for command in (PutProduct("import", "Canned tea", 500, "USD"), AdjustStock("import", 5, "x")):
+        shop.do(command)
+    form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": ADDRESS}
+    shop.do(WithdrawProduct("kyusu"))
+    answer = await visit.post("/checkout", **form)
+    assert answer.status == 409
+    assert "We do not sell Side-handled teapot, brick clay any more: take it out" in answer.words
+    assert "not sold any more" in (await visit.get("/cart")).words
+    await visit.post("/cart", remove="kyusu", **{"quantity:import": "1"})
+    assert (await visit.get("/checkout")).location == "/cart"
+    assert (await visit.post("/checkout", **form | {"ship_to": ""})).location == "/cart"
+    assert "different currencies" in (await visit.get("/cart")).words
+    assert orders(town) == 0
+
+
+async def test_enter_in_a_quantity_takes_nothing_out(town: Town) -> None:
+    """A browser presses the form's first button then."""
+    visit = town.visit()
+    await visit.post("/cart", **{"quantity:kyusu": "1", "quantity:sencha": "2"})
+    page = await visit.get("/cart")
+    button = re.search(
+        r'<form method="post" action="/cart".*?<button[^>]* name="([^"]*)" value="([^"]*)"', page.text, re.S
+    )
+    assert button is not None
+    await visit.post("/cart", **page.fields("/cart") | {"quantity:sencha": "5", button.group(1): button.group(2)})
+    shown = (await visit.get("/cart")).fields("/cart")
+    assert (shown["quantity:kyusu"], shown["quantity:sencha"]) == ("1", "5")
+
+
+async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
+    """In letters of two bytes, too: the page with what was typed comes back."""
+    visit = town.visit()
+    form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": "\u044f" * 251}
+    answer = await visit.post("/checkout", **form)
+    assert answer.status == 422
+    assert "too long for a parcel" in answer.words
+    assert form["ship_to"] in answer.words
+
+
+@pytest.mark.parametrize(("length", "fit"), [(4, 100), (60, 61)])
+async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: int) -> None:
+    """A browser drops a large cookie without a word, and the thing that was put into the cart with it."""
+    visit = town.visit()
+    for number in range(fit):
+        assert (await visit.post("/cart", **{f"quantity:{number:0{length}}": "1"})).status == 303
+    before = dict(visit.cookies)
+    answer = await visit.post("/cart", **{f"quantity:{fit:0{length}}": "1"})
+    assert answer.status == 422
+    assert "Your cart is full" in answer.words
+    assert visit.cookies == before
+
+
+async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -> None:
+    """She logs in with a thing more than a cart holds: she is told which, and has it when there is room."""
+    ann, guest, shop = await town.customer(), town.visit(), town.log.shop
+    for number in range(LINES_MAX):
+        shop.do(PutProduct(f"p-{number}", "P", 100, "EUR"))
+        assert (await ann.send("PUT", f"/api/cart/p-{number}", json={"quantity": 1})).status == 200
+    await guest.post("/cart", **{"quantity:sencha": "2", "quantity:p-7": "3"})
+    assert (await guest.post("/sign-in", name="Ann", password=PASSWORD, next="/orders")).location == "/cart"
+    assert (await guest.get("/cart")).words.startswith("Your cart Your cart is full. This waits until there is room")
+    assert "Sencha, first flush" in (await guest.get("/cart")).words
+    await guest.post("/cart", remove="p-8")
+    assert "is full" not in (await guest.get("/cart")).words
+    lines = {line["sku"]: line["quantity"] for line in (await ann.get("/api/cart")).json["lines"]}
+    assert (len(lines), lines["sencha"], lines["p-7"]) == (LINES_MAX, 2, 3)
+
+
+async def test_a_guest_puts_no_more_into_the_cart_than_products(town: Town) -> None:
+    """What is no sku is as unknown to her as to a customer."""
+    for sku in ("\N{TEAPOT}", "a/b=3", "a\r\nset-cookie: x=1"):
+        assert (await town.visit().post("/cart", **{f"quantity:{sku}": "1"})).status == 404
+
+
+async def test_two_tabs_pay_once(town: Town) -> None:
+    """They name the same attempt, so it is one payment."""
+    visit = town.visit()
+    page = await buy(visit)
+    order = order_of(town, page)
+    pay = f"/orders/{order.order}/pay"
+    other = await visit.get(f"/orders/{order.order}")
+    await visit.post(pay, **page.fields(pay))
+    await visit.post(pay, **other.fields(pay))
+    assert len(town.payments("authorised")) == len(town.payments()) == 1
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_lost_answers_make_no_second_order(tmp_path: Path, seed: int) -> None:
+    """Every third command fails, half of them after they were done; the customer notices nothing."""
+    town = await open_town(tmp_path, trouble=0.3)
+    town.log.rng.seed(seed)
+    visit = town.visit()
+    page = await buy(visit)
+    order = order_of(town, page)
+    pay = f"/orders/{order.order}/pay"
+    for _ in range(2):
+        assert (await visit.post(pay, **page.fields(pay))).status == 303
+    assert orders(town) == 1
+    assert len(town.payments()) == 1
+    assert town.log.shop.violations() == []
+
+
+async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> None:
+    """Nothing is ordered at a price that the customer did not see; what is gone is said by name."""
+    visit, merchant = town.visit(), await town.merchant()
+    page = await to_the_check_out(visit)
+    new = {"name": "Sencha", "price_minor": 1, "currency": "EUR"}
+    await merchant.send("PUT", "/api/products/sencha", json=new)
+    answer = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
+    assert answer.status == 409
+    assert "The price has changed" in answer.text
+    assert ADDRESS in answer.text
+    await merchant.send("POST", "/api/products/kyusu/adjustments", json={"delta": -3, "reference": "broken"})
+    answer = await visit.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)
+    assert "There is none left of Side-handled teapot" in answer.text
+    assert orders(town) == 0
+
+
+async def test_a_price_in_another_currency_is_another_price(town: Town) -> None:
+    """The merchant corrects it between the page and the click: the same number of pounds is not what she saw."""
+    visit, shop = town.visit(), town.log.shop
+    shop.do(SetTerms("EUR", 0))
+    page = await to_the_check_out(visit)
+    for sku, price_minor in (("sencha", 1_280), ("kyusu", 5_800)):
+        shop.do(PutProduct(sku, sku, price_minor, "GBP"))
+    answer = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
+    assert (answer.status, orders(town)) == (409, 0)
+    line = {"lines": [{"sku": "sencha", "quantity": 1}], "total_minor": 1_280, "currency": "EUR"}
+    ann = await town.customer("Another Ann")
+    assert (await ann.send("POST", "/api/orders", json=line)).json["code"] == "PriceChanged"
+    assert (await ann.send("POST", "/api/orders", json=line | {"currency": "GBP"})).status == 201
+
+
+async def test_a_customer_gets_what_she_saw(town: Town) -> None:
+    """The mug is another one when she orders it: she sees that first, and it is packed under that name."""
+    ann, merchant, shop = await town.customer(), await town.merchant(), town.log.shop
+    blue, pink = (PutProduct("mug~blue", f"Morning mug, {colour}", 1_900, "EUR") for colour in ("blue", "pink"))
+    shop.do(blue)
+    await ann.post("/cart", **{"quantity:mug~blue": "1"})
+    page = await ann.get("/checkout")
+    shop.do(pink)
+    answer = await ann.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
+    assert (answer.status, orders(town)) == (409, 0)
+    assert "Morning mug, pink is not as you saw it. Nothing was ordered" in answer.words
+    where = (await ann.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)).location
+    await ann.post(f"{where}/pay", **(await ann.get(where)).fields(f"{where}/pay"))
+    shop.do(blue)
+    for visit, url in ((ann, where), (merchant, "/desk")):
+        words = (await visit.get(url)).words
+        assert ("Morning mug, pink" in words, "Morning mug, blue" in words) == (True, False), url
+    assert [line["name"] for line in (await ann.get(f"/api{where}")).json["lines"]] == ["Morning mug, pink"]
+
+
+async def test_a_declined_card_may_be_followed_by_another(town: Town) -> None:
+    """The page says what happened to the money, and the next attempt is a new one."""
+    visit = town.visit()
+    page = await buy(visit)
+    pay = f"/orders/{order_of(town, page).order}/pay"
+    declined = await visit.post(pay, **page.fields(pay) | {"card": "4000000000000002"})
+    assert declined.status == 402
+    assert "You have not been charged" in declined.text
+    assert (await visit.post(pay, **declined.fields(pay))).status == 303
+    assert len(town.payments()) == 1
+
+
+async def test_however_many_cards_are_declined_the_next_one_is_taken(town: Town) -> None:
+    """An order keeps a bounded number of payments that were tried; then one of those is tried again."""
+    visit = town.visit()
+    page = await buy(visit)
+    pay = f"/orders/{order_of(town, page).order}/pay"
+    for _ in range(PAYMENTS_TRIED_MAX + 3):
+        page = await visit.post(pay, **page.fields(pay) | {"card": "4000000000000002"})
+        assert page.status == 402, page.words
+    assert (await visit.post(pay, **page.fields(pay))).status == 303
+    assert len(town.payments()) == 1
+
+
+async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Path) -> None:
+    """The page says what happened, and its form is the same payment again."""
+
+    class Silent(TestProvider):
+        async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
+            raise TimeoutError
+
+    visit = (await open_town(tmp_path, provider=Silent())).visit()
+    page = await buy(visit)
+    pay = re.findall(r'action="(/orders/[^"]*/pay)"', page.text)[0]
+    form = page.fields(pay) | {"attempt": "another"}
+    answer = await visit.post(pay, **form)
+    assert answer.status == 503
+    assert "The bank does not answer. Try again: you will not be charged twice." in answer.words
+    assert answer.fields(pay) == form
+
+
+async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No page has her card to send it again, and the one before may be of a cart that is empty by now."""
+    visit = town.visit()
+    page = await buy(visit)
+    where = f"/orders/{order_of(town, page).order}"
+    monkeypatch.setattr("shop_sm.web.pages.storefront.WITHIN_S", 0.01)
+    for error, status in ((Unavailable, 503), (OutcomeUnknown, 504)):
+
+        async def failing(payload: bytes, *, timeout: float, error: type[Exception] = error) -> Receipt:  # noqa: ASYNC109
+            raise error("no leader")
+
+        monkeypatch.setattr(town.log, "submit", failing)
+        answer = await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
+        assert answer.status == status
+        assert f'href="{where}"' in answer.text
+
+
+@pytest.mark.parametrize("url", ["/desk?to_ship=zz", "/desk?on_the_way=1", "/desk?low=%FF", "/orders?cursor=%C3%A9"])
+async def test_an_address_that_was_cut_off_is_the_beginning_of_its_list(town: Town, url: str) -> None:
+    """And no mistake of ours."""
+    assert (await (await town.merchant()).get(url)).status == 200
+
+
+async def test_forms_of_other_sites_do_nothing(town: Town) -> None:
+    """A page elsewhere can't fill a cart, with any browser that says where a form comes from."""
+    visit = town.visit()
+    visit.headers["sec-fetch-site"] = "cross-site"
+    assert (await visit.post("/cart", **{"quantity:sencha": "2"})).status == 403
+    del visit.headers["sec-fetch-site"]
+    visit.headers |= {"sec-fetch-site": "", "origin": "https://evil.example"}
+    assert (await visit.post("/cart", **{"quantity:sencha": "2"})).status == 403
+    assert visit.cookies == {}
+
+
+@pytest.mark.parametrize("where", ["//evil.example", "https://evil.example", "/\\evil.example", "javascript:x"])
+async def test_a_log_in_leads_nowhere_else(town: Town, where: str) -> None:
+    """``next`` is a page of the shop."""
+    answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes", next=where)
+    assert answer.location == "/"
+
+
+async def test_pages_are_for_whom_they_are(town: Town) -> None:
+    """A customer sees no desk and no order of another; names are text, whatever they say."""
+    visit = town.visit()
+    page = await buy(visit)
+    order = order_of(town, page).order
+    eve = town.visit()
+    await eve.post("/sign-in", name="<script>alert(1)</script>", password=PASSWORD, new="yes")
+    assert (await eve.get(f"/orders/{order}")).status == 404
+    assert (await eve.get("/desk")).status == 403
+    assert "<script>alert" not in (await eve.get("/")).text
+    assert (await town.visit().get("/desk")).location == "/sign-in?next=/desk"
+    assert "There is nothing here" in (await town.visit().get("/nothing")).text
+
+
+async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
+    """A new product, its stock once for a double click, an order that leaves, and terms."""
+    visit, merchant = town.visit(), await town.merchant()
+    new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
+    where = (await merchant.post("/desk/products", **new)).location
+    taken = await merchant.post("/desk/products", **new | {"name": "Another kettle", "revision": "0"})
+    assert "there is a product kettle at revision 1" in taken.words
+    page = await merchant.get(where)
+    stock = page.fields(f"{where}/stock") | {"delta": "4", "reason": "first delivery"}
+    for _ in range(2):
+        await merchant.post(f"{where}/stock", **stock)
+    assert town.log.shop.stock("kettle") == (4, 0, 0)
+    assert "first delivery" in (await merchant.get(where)).text
+    page = await buy(visit)
+    order = order_of(town, page).order
+    await visit.post(f"/orders/{order}/pay", **page.fields(f"/orders/{order}/pay"))
+    desk = await merchant.get("/desk")
+    assert "1 order to pack" in desk.text
+    assert ADDRESS in desk.text
+    await merchant.post(f"/desk/orders/{order}", ship="yes", **desk.fields(f"/desk/orders/{order}"))
+    assert "It is on its way" in (await visit.get(f"/orders/{order}")).text
+    terms = {"currency": "EUR", "tax": "7.5", "shipping": "3", "free_from": ""}
+    assert (await merchant.post("/desk/terms", **terms)).status == 303
+    shown = (await merchant.get("/desk")).fields("/desk/terms")
+    assert {name: shown[name] for name in terms} == terms | {"shipping": "3.00"}
+    assert (await merchant.post("/desk/terms", **terms | {"tax": "many"})).status == 422
+
+
+async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The page that tells of it has the form with its reference, so ten pieces that came are booked once."""
+    merchant, where, submit = await town.merchant(), "/desk/products/sencha", town.log.submit
+    before = town.log.shop.stock("sencha")[0]
+    page = (await merchant.get(where)).fields(f"{where}/stock")
+
+    async def losing(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        await submit(payload, timeout=timeout)
+        raise OutcomeUnknown("no answer in time")
+
+    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
+    with monkeypatch.context() as patched:
+        patched.setattr(town.log, "submit", losing)
+        answer = await merchant.post(f"{where}/stock", **page | {"delta": "10", "reason": 'a "gift"'})
+    assert answer.status == 504
+    assert "Send it again" in answer.words
+    form = answer.fields(f"{where}/stock")
+    assert form == page | {"delta": "10", "reason": 'a "gift"'}
+    assert (await merchant.post(f"{where}/stock", **form)).location == where
+    assert town.log.shop.stock("sencha")[0] == before + 10
+
+
+async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A password, though the form that it was sent with had no answer."""
+
+    async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        raise Unavailable("no leader")
+
+    monkeypatch.setattr("shop_sm.web.services.authentication.WITHIN_S", 0.01)
+    monkeypatch.setattr(town.log, "submit", without_leader)
+    answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes")
+    assert answer.status == 503
+    assert "Go back and press the button again" in answer.words
+    assert PASSWORD not in answer.text
+
+
+@pytest.mark.parametrize("done", [0, 1])
+async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
+    """The log has no leader after ``done`` commands: what the page says is so, and its form can be sent again."""
+    ann, submit = await town.customer(), town.log.submit
+    await ann.post("/cart", **{"quantity:sencha": "1", "quantity:kyusu": "1"})
+    before = (await ann.get("/cart")).fields("/cart")
+    form = before | {"quantity:sencha": "2", "quantity:kyusu": "3"}
+    until = town.log.submitted + done
+
+    async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        if town.log.submitted >= until:
+            raise Unavailable("no leader")
+        return await submit(payload, timeout=timeout)
+
+    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
+    with monkeypatch.context() as patched:
+        patched.setattr(town.log, "submit", without_leader)
+        answer = await ann.post("/cart", **form)
+    if answer.status == 503:
+        assert "Nothing was done" in answer.words
+        assert (await ann.get("/cart")).fields("/cart") == before
+        answer = await ann.post("/cart", **answer.fields("/cart"))
+    assert answer.status == 303
+    after = (await ann.get("/cart")).fields("/cart")
+    assert (after["quantity:sencha"], after["quantity:kyusu"]) == ("2", "3")
+
+
+async def test_a_page_of_the_release_before_is_taken(town: Town) -> None:
+    """It was loaded before the update, and its forms have no field that came with it."""
+    ann, merchant = await town.customer(), await town.merchant()
+    await ann.post("/cart", **{"quantity:sencha": "2"})
+    cart = (await ann.get("/cart")).fields("/cart")
+    del cart["revision"]
+    assert (await ann.post("/cart", **cart | {"quantity:sencha": "3"})).status == 303
+    form = (await ann.get("/checkout")).fields("/checkout") | {"ship_to": ADDRESS}
+    del form["revisions"]
+    where = (await ann.post("/checkout", **form)).location
+    assert (await ann.post("/checkout", **form)).location == where
+    order = where.removeprefix("/orders/")
+    placed = order_of(town, await ann.get(where))
+    town.log.shop.do(PayOrder(order, placed.total_minor, "EUR", "transfer-1"))
+    town.log.shop.do(ShipOrder(order))
+    back = (await merchant.get(where)).fields(f"/desk{where}/return") | {"units-sencha": "1"}
+    del back["units"]
+    assert (await merchant.post(f"/desk{where}/return", **back)).location == where
+    assert town.log.shop.stock("sencha")[2] == 2
+
+
+async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
+    """Two merchants with one page each: the second would set the first one's tax back, and hears of it instead."""
+    merchant = await town.merchant()
+    page = (await merchant.get("/desk")).fields("/desk/terms")
+    for _ in range(2):  # the answer was lost
+        assert (await merchant.post("/desk/terms", **page | {"tax": "7"})).status == 303
+    answer = await merchant.post("/desk/terms", **page | {"shipping": "3"})
+    assert answer.status == 409
+    assert "not as you saw them" in answer.words
+    assert (await merchant.get("/desk")).fields("/desk/terms")["tax"] == "7"
+
+
+async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: Town) -> None:
+    """The page shows those of one: a new tax in dollars would set their shipping to that in euros."""
+    merchant = await town.merchant()
+    page = (await merchant.get("/desk")).fields("/desk/terms")
+    dollars = {"currency": "USD", "tax": "8", "shipping": "25.00", "free_from": ""}
+    for _ in range(2):
+        assert (await merchant.post("/desk/terms", **page | dollars)).status == 303
+    answer = await merchant.post("/desk/terms", **page | {"currency": "USD", "tax": "9"})
+    assert answer.status == 409
+    shown = answer.fields("/desk/terms")
+    assert shown.items() >= dollars.items()
+    assert shown == (await merchant.get("/desk?currency=USD")).fields("/desk/terms")
+    assert (await merchant.post("/desk/terms", **shown | {"tax": "9"})).status == 303
+    assert "USD : 9 % tax, $25.00 shipping" in (await merchant.get("/desk")).words
+
+
+async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town: Town) -> None:
+    """In the forms of the desk; and it is a change of what the first page showed, whatever happened since."""
+    merchant, where = await town.merchant(), "/desk/products/sencha"
+    new = (await merchant.get("/desk/products")).fields("/desk/products") | {"sku": "kettle", "name": "Kettle"}
+    old = (await merchant.get(where)).fields(where) | {"name": "Sencha, first flush"}
+    terms = (await merchant.get("/desk")).fields("/desk/terms") | {"currency": "USD", "tax": "8"}
+    town.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
+    for url, typed, name in (
+        ("/desk/products", new, "price"),
+        (where, old, "price"),
+        ("/desk/terms", terms, "shipping"),
+    ):
+        answer = await merchant.post(url, **typed | {name: "12,50"})
+        assert answer.status == 422
+        assert "write it like 24.99" in answer.words
+        assert answer.fields(url) == typed | {name: "12,50"}
+    changed = await merchant.post(where, **old)
+    assert (changed.status, "which you have not seen" in changed.words) == (412, True)
+    assert changed.fields(where)["name"] == "Sencha, second flush"
+
+
+async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> None:
+    """Another merchant has made something else of it meanwhile."""
+    merchant, where = await town.merchant(), "/desk/products/sencha"
+    page = (await merchant.get(where)).fields(f"{where}/withdraw")
+    town.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
+    assert (await merchant.post(f"{where}/withdraw", **page)).status == 412
+    page = (await merchant.get(where)).fields(f"{where}/withdraw")
+    for _ in range(2):
+        assert (await merchant.post(f"{where}/withdraw", **page)).status == 303
+    assert town.log.shop.product("sencha").is_withdrawn
+
+
+async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(town: Town) -> None:
+    """Its page says that it is not sold, and has a button of its own for selling it again."""
+    merchant, where = await town.merchant(), "/desk/products/sencha"
+    assert "nobody can order it" not in (await merchant.get(where)).words
+    town.log.shop.do(WithdrawProduct("sencha"))
+    for button, is_withdrawn in (({}, True), ({"sell": "yes"}, False)):
+        page = await merchant.get(where)
+        assert "nobody can order it" in page.words
+        form = page.fields(where) | {"name": f"Sencha {len(button)}"}
+        assert (await merchant.post(where, **form | button)).location == where
+        assert town.log.shop.product("sencha").is_withdrawn == is_withdrawn
+
+
+async def test_every_variant_is_found_and_none_is_dearer_than_the_shelf_says(town: Town) -> None:
+    """One that is called as the others begin is a variant like them."""
+    shop, visit = town.log.shop, town.visit()
+    for command in (PutProduct("mug", "Morning mug, plain", 1_000, "EUR"), AdjustStock("mug", 99, "x")):
+        shop.do(command)
+    shelf = await visit.get("/")
+    assert "Morning mug from \N{EURO SIGN}10.00" in shelf.words
+    assert "Teapot for two, ink glaze \N{EURO SIGN}64.00" in shelf.words
+    for sku in ("mug", "mug~blue"):
+        page = await visit.get(f"/products/{sku}")
+        assert re.findall(r'href="/products/([^"]*)"', page.text) == ["mug", "mug~blue", "mug~moss", "mug~rust"]
+
+
+@pytest.mark.parametrize("plain", [(), ("mug",)])
+async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[str, ...]) -> None:
+    """What is in stock is not called sold out because its stock is on the next page, and it is shown once."""
+    shop, visit = town.log.shop, town.visit()
+    for sku in (*plain, "mug-large", "mug~red"):
+        shop.do(PutProduct(sku, "Morning mug, other", 1_000, "EUR"))
+    shop.do(AdjustStock("mug~blue", -shop.stock("mug~blue")[0], "broken"))
+    for number in range(PRODUCTS_A_PAGE + 1):
+        shop.do(PutProduct(f"aa{number:02}", "A", 100, "EUR"))
+        page, found = await visit.get("/"), []
+        while more := re.search(r'href="(/\?after=[^"]*)"', page.text):
+            found.append(page.words)
+            page = await visit.get(more[1])
+        told = re.findall(r"Morning mug (?:from )?\S+ · (.*?) (?:[A-Z]|$)", " ".join([*found, page.words]))
+        assert told == ["in stock"], number
+
+
+async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None:
+    """The first pages of the catalogue hold last year's goods alone: the shelves begin behind them."""
+    for number in range(60):
+        town.log.shop.do(PutProduct(f"2023-{number}", "Old", 100, "EUR"))
+        town.log.shop.do(WithdrawProduct(f"2023-{number}"))
+    assert "Matcha bowl" in (await town.visit().get("/")).words
+
+
+async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town: Town) -> None:
+    """Prices, terms and what was withdrawn; what is missing is put there."""
+    shop = town.log.shop
+    changes = (PutProduct("matcha", "Matcha", 1_990, "EUR"), WithdrawProduct("oolong"), SetTerms("EUR", 70_000))
+    for command in changes:
+        shop.do(command)
+    before = dict(shop.store.scan(b"", None))
+    await fill_shelves(PatientShop(town.log))
+    assert dict(shop.store.scan(b"", None)) == before
+
+
+async def test_days_are_those_they_are_called(town: Town) -> None:
+    """An order of last year says so, and one that is booked ahead is not today's revenue."""
+    shop = town.log.shop
+    merchant = await town.merchant()
+    for name, day in (("o-1", 0), ("o-2", 60_000)):
+        shop.do(PlaceOrder(name, "m-1", [Wanted("whisk", 1)], day))
+        shop.do(PayOrder(name, 1_900, "EUR", f"transfer-{name}"))
+    assert "1 January 2024, 00:00 UTC" in (await merchant.get("/orders")).words
+    desk = (await merchant.get("/desk")).text
+    assert 'aria-label="Revenue of the last 30 days"' in desk
+    assert len(re.findall("<rect", desk)) == 30
+
+
+async def test_a_name_that_is_read_from_the_right_turns_nothing_beside_it(town: Town) -> None:
+    """Two teas and three pots with Hebrew names, in one line: a browser would put the 3 before the tea."""
+    shop, merchant = town.log.shop, await town.merchant()
+    names = {"tea": "\u05ea\u05d4", "pot": "\u05e7\u05d5\u05de\u05e7\u05d5\u05dd"}
+    for sku, name in names.items():
+        shop.do(PutProduct(sku, name, 100, "EUR"))
+        shop.do(AdjustStock(sku, 9, "x"))
+    shop.do(PlaceOrder("o-1", "m-1", [Wanted("tea", 2), Wanted("pot", 3)]))
+    shop.do(PayOrder("o-1", 500, "EUR", "transfer-1"))
+    await merchant.post("/cart", **{"quantity:tea": "2"})
+    for url, wanted in (("/desk", names.values()), ("/checkout", [names["tea"]]), ("/", names.values())):
+        text = (await merchant.get(url)).text
+        assert all(re.search(rf"<bdi[^>]*>{name}</bdi>", text) for name in wanted), url
+
+
+async def test_every_product_can_be_clicked_on(town: Town) -> None:
+    """None gets a name that shows nothing; an old one is called by its number on the desk, where it gets another."""
+    merchant = await town.merchant()
+    town.log.shop.do(PutProduct("old", " ", 100, "EUR"))
+    for url in ("/desk", "/desk/products"):
+        link = re.search('href="/desk/products/old">(.*?)</a>', (await merchant.get(url)).text)
+        assert link, url
+        assert re.sub("<[^>]*>", "", link[1]) == "old"
+    form = (await merchant.get("/desk/products/old")).fields("/desk/products/old")
+    assert form["name"] == " "
+    for name, status in ((" ", 422), ("\u2800", 422), ("Tin", 303)):
+        assert (await merchant.post("/desk/products/old", **form | {"name": name})).status == status
+    new = {"name": "\u200b", "price_minor": 1, "currency": "EUR"}
+    assert (await merchant.send("PUT", "/api/products/new", json=new)).status == 422
+
+
+@pytest.mark.parametrize("is_by_card", [False, True])
+async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> None:
+    """What came by transfer the merchant sends back: the desk says to whom, and no page that it is on its way."""
+    shop, merchant = town.log.shop, await town.merchant()
+    for name in ("o-1", "o-2", "o-3"):
+        shop.do(PlaceOrder(name, "m-1", [Wanted("sencha", 2)]))
+        shop.do(
+            PayOrder(name, 2_560, "EUR", reference_of(name, FIRST_ATTEMPT, 2_560) if is_by_card else f"sepa-{name}")
+        )
+    shop.do(CancelOrder("o-1"))
+    shop.do(ShipOrder("o-2"))
+    form = (await merchant.get("/orders/o-2")).fields("/desk/orders/o-2/return")
+    await merchant.post("/desk/orders/o-2/return", **form | {"units-sencha": "1"})
+    cancelled, returned = [(await merchant.get(f"/orders/{name}")).words for name in ("o-1", "o-2")]
+    assert ("back to your card" in cancelled) == ("on its way back" in cancelled) == is_by_card
+    assert ("to the customer's card" in returned) == ("12.80 go back" in returned) == is_by_card
+    owed = (await merchant.get("/desk")).words.partition("Owed back")[2]
+    by_hand = [] if is_by_card else [("o-1", "25.60"), (f"o-2 --for {form['reference']}", "12.80")]
+    assert re.findall(r"o-\d(?= \S+\d\.\d\d )", owed) == ["o-1", "o-2"]
+    assert re.findall(r"shop order refund (.+?) --amount (\S+)", owed) == by_hand
+
+
+async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
+    """Whatever its reference is called, and however many there are; what is left out is counted."""
+    shop, merchant = town.log.shop, await town.merchant()
+    for number in range(101):
+        shop.now_ms += 1
+        shop.do(AdjustStock("sencha", 1, f"note-{999 - number}", f"delivery {number}"))
+    page = (await merchant.get("/desk/products/sencha")).words
+    assert "delivery 100 +1 221" in page
+    assert "delivery 0 " not in page
+    assert "and 2 older ones" in page
+
+
+async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
+    """What a page and those behind its button say."""
+    found = []
+    while url:
+        page = await visit.get(url)
+        found.append(page.words)
+        more = re.search(rf'href="([^"]*)">{button}</a>', page.text)
+        url = html.unescape(more[1]) if more else ""
+    return found
+
+
+async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
+    """Of what is to be packed, what runs low and what is on its way: each is on one page."""
+    shop, merchant = town.log.shop, await town.merchant()
+    for number in range(102):
+        shop.do(PutProduct(f"low-{number:03}", f"Low {number:03}", 1, "EUR"))
+        shop.do(PlaceOrder(f"o-{number:03}", "m-1", [Wanted("sencha", 1)]))
+        shop.do(PayOrder(f"o-{number:03}", 1_280, "EUR", f"transfer-{number}"))
+        if number >= 51:
+            shop.do(ShipOrder(f"o-{number:03}"))
+    assert "51 orders to pack, 50+ products running low" in (await merchant.get("/desk")).words
+    for button, pattern, count in (
+        ("More to pack", r"o-\d+ paid", 51),
+        ("More that runs low", r"Low \d+", 102),
+        ("More on their way", r"o-\d+ left", 51),
+    ):
+        found = re.findall(pattern, " ".join(await pages_of(merchant, "/desk", button)))
+        assert len(found) == len(set(found)) == count, button
+
+
+@pytest.mark.parametrize("searched_s", [1.0, -1.0])
+async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
+    town: Town, monkeypatch: pytest.MonkeyPatch, searched_s: float
+) -> None:
+    """An answer that has looked at many products and found none is not the last; a page without time says so."""
+    monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
+    monkeypatch.setattr("shop_sm.web.pages.back_office.SEARCHED_S", searched_s)
+    town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
+    first, *others = await pages_of(await town.merchant(), "/desk", "More that runs low")
+    assert ("The last one" in first) == (searched_s > 0) == (not others)
+    assert "The last one" in [first, *others][-1]
+    assert ("None so far" in first) == bool(others)

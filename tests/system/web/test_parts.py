@@ -1,0 +1,528 @@
+"""Orders of which a part was cancelled: what is packed, shown and given back is what is left, to the cent."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from replog.errors import OutcomeUnknown, Unavailable
+from shop_sm.answers import CustomerAnswer
+from shop_sm.commands import (
+    AdjustStock,
+    CancelOrder,
+    ExpireOrders,
+    OpenFeed,
+    PayOrder,
+    PlaceOrder,
+    PutProduct,
+    RefundLines,
+    RegisterCustomer,
+    SetTerms,
+    Wanted,
+)
+from shop_sm.queries import CustomerQuery
+from shop_sm.web.services.payments import FIRST_ATTEMPT, reference_of
+from tests.unit.shop_sm.memory_log import Receipt
+
+from .visiting import Town, Visit, open_town
+
+CARD = {"card": "4242424242424242"}
+TWO_THINGS = {"lines": [{"sku": "sencha", "quantity": 2}, {"sku": "kyusu", "quantity": 1}], "ship_to": "Totnes"}
+
+
+class Bank:
+    """A payment provider that does what it is asked for, once under each name, and knows nobody's references."""
+
+    def __init__(self) -> None:
+        self.aside: dict[str, int] = {}
+        self.taken: dict[str, int] = {}
+        self.gone_back: dict[str, dict[str, int]] = {}
+        self.asked: set[str] = set()
+
+    async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
+        assert amount_minor > 0, "nothing can't be set aside"
+        self.aside.setdefault(reference, amount_minor)
+        return ""
+
+    async def capture(self, reference: str) -> None:
+        self.asked.add(reference)
+        assert reference in self.aside, "nobody paid that here"
+        self.taken.setdefault(reference, self.aside[reference])
+
+    async def release(self, reference: str) -> None:
+        self.asked.add(reference)
+        self.aside[reference] = 0
+        parts = self.gone_back.setdefault(reference, {})
+        parts.setdefault("the rest", self.taken.get(reference, 0) - sum(parts.values()))
+
+    async def refund(self, reference: str, part: str, amount_minor: int) -> None:
+        assert reference in self.taken, "what was not taken can't go back"
+        self.gone_back.setdefault(reference, {}).setdefault(part, amount_minor)
+
+    @property
+    def kept(self) -> int:
+        """What the shop has of all that was paid."""
+        return sum(self.taken.values()) - sum(sum(parts.values()) for parts in self.gone_back.values())
+
+
+BANK_ERRORS = [TimeoutError(), ConnectionResetError("gone"), ValueError("its answer is no JSON")]
+
+
+def failing(error: Exception) -> Callable[..., Awaitable[Any]]:
+    """A call to a bank that ends so."""
+
+    async def fail(*args: object) -> None:
+        raise error
+
+    return fail
+
+
+async def settle(town: Town) -> None:
+    """The events are followed until nothing more comes of them."""
+    with trio.move_on_after(3):
+        await town.feed.follow()
+
+
+async def paid_order(visit: Visit) -> str:
+    """Its URL in the API: two teas and a pot."""
+    where = (await visit.send("POST", "/api/orders", json=TWO_THINGS)).location
+    assert (await visit.send("POST", f"{where}/payment", json=CARD)).status == 200
+    return where
+
+
+async def cancel(visit: Visit, where: str, **lines: int) -> None:
+    """A part of an order, or without lines all of it."""
+    wanted = [{"sku": sku, "quantity": quantity} for sku, quantity in lines.items()]
+    part = {"lines": wanted, "reference": "-".join(lines)} if lines else {}
+    assert (await visit.send("POST", f"{where}/cancellation", json=part)).status == 200
+
+
+async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
+    """The merchant's desk, the customer's page and the API all tell what is left of each line."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where = await paid_order(ann)
+    await cancel(ann, where, sencha=1, kyusu=1)
+    desk = (await merchant.get("/desk")).words
+    assert "1 x Sencha" in desk
+    assert "x Side-handled teapot" not in desk
+    page = (await ann.get(where.removeprefix("/api"))).words
+    assert "1 x €12.80, 1 cancelled €12.80" in page
+    assert "0 x €58.00, 1 cancelled €0.00" in page
+    lines = (await ann.get(where)).json["lines"]
+    assert [(line["quantity"], line["cancelled"]) for line in lines] == [(2, 1), (1, 1)]
+
+
+async def test_a_part_and_then_the_rest_go_back_once(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+    """Cancelled one right after the other, before the part was paid back: the whole is what was paid, no cent more."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    town.log.shop.do(OpenFeed())
+    ann = await town.customer()
+    where = await paid_order(ann)
+    await cancel(ann, where, kyusu=1)
+    await cancel(ann, where)
+    await settle(town)
+    assert bank.kept == 0
+    assert (await ann.get(where)).json["status"] == "refunded"
+    assert town.log.shop.totals().currencies[0].refund_due_minor == 0
+
+
+async def test_what_the_merchant_gave_back_does_not_go_back_again(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    """She handed over the money for the pot while the bank was silent: of the rest, no more than that goes back."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    town.log.shop.do(OpenFeed())
+    ann = await town.customer()
+    where = await paid_order(ann)
+    await cancel(ann, where, kyusu=1)
+    town.log.shop.do(RefundLines(where.rpartition("/")[2], "kyusu"))
+    by_hand = sum(bank.taken.values()) - (await ann.get(where)).json["total_minor"]
+    await cancel(ann, where)
+    await settle(town)
+    assert bank.kept == by_hand > 0
+    assert (await ann.get(where)).json["status"] == "refunded"
+
+
+async def test_what_was_let_go_pays_no_order(tmp_path: Path) -> None:
+    """The pot is cancelled while two clicks pay for it: both are refused, and the same attempt pays what is left."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    ann, authorise = await town.customer(), bank.authorise
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    statuses: list[int] = []
+
+    async def cancelling(reference: str, amount_minor: int, currency: str, card: str) -> str:
+        why_not = await authorise(reference, amount_minor, currency, card)
+        await cancel(ann, where, kyusu=1)
+        return why_not
+
+    async def click() -> None:
+        statuses.append((await ann.send("POST", f"{where}/payment", json=CARD)).status)
+
+    bank.authorise = cancelling  # type: ignore[method-assign] - she cancels behind it
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(click)
+        nursery.start_soon(click)
+    await click()
+    assert statuses == [409, 409, 200]
+    assert bank.kept == (await ann.get(where)).json["total_minor"] == 3_046 + 583
+
+
+async def test_money_that_came_another_way_is_not_said_to_be_back(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    """The merchant booked a bank transfer: the provider gives nothing back, and it is owed until she gave it back."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    shop = town.log.shop
+    shop.do(OpenFeed())
+    ann = await town.customer()
+    known = shop.ask(CustomerQuery(name="Ann"))
+    assert isinstance(known, CustomerAnswer)
+    shop.do(PlaceOrder("o-1", known.customer, [Wanted("sencha", 1)]))
+    shop.do(PayOrder("o-1", 1_280, "EUR", "transfer-77"))
+    shop.do(CancelOrder("o-1"))
+    await settle(town)
+    assert (await ann.get("/api/orders/o-1")).json["status"] == "refund_due"
+    assert bank.kept == 0
+
+
+@pytest.mark.parametrize("are_events_forgotten", [False, True])
+async def test_a_card_is_let_go_where_a_bank_transfer_has_paid(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, are_events_forgotten: bool
+) -> None:
+    """She tried her card first, and the shop could not book it."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    shop = town.log.shop
+    ann = await town.customer()
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    name, total_minor = where.rpartition("/")[2], (await ann.get(where)).json["total_minor"]
+    reference = reference_of(name, FIRST_ATTEMPT, total_minor)
+    await bank.authorise(reference, total_minor, "EUR", "")
+    if not are_events_forgotten:
+        shop.do(OpenFeed())
+    shop.do(PayOrder(name, total_minor, "EUR", "transfer-77"))
+    await settle(town)
+    if are_events_forgotten:
+        await town.feed._settle_all()
+    assert bank.aside == {reference: 0}
+    assert bank.kept == 0
+
+
+async def test_an_order_with_any_id_is_paid(town: Town) -> None:
+    """One that was placed elsewhere may have an id of 64 characters, which leaves no room for an attempt."""
+    ann = await town.customer()
+    known = town.log.shop.ask(CustomerQuery(name="Ann"))
+    assert isinstance(known, CustomerAnswer)
+    for name in ("o" * 64, "o" * 63 + "p"):
+        town.log.shop.do(PlaceOrder(name, known.customer, [Wanted("sencha", 1)]))
+        paid = await ann.send("POST", f"/api/orders/{name}/payment", json=CARD | {"attempt": "a" * 16})
+        assert paid.json["status"] == "paid"
+
+
+async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+    """No bank sets nothing aside, so none is asked: not for a gift, and not for the part of an order that is one."""
+    town = await open_town(tmp_path, provider=Bank())
+    shop = town.log.shop
+    for command in (
+        OpenFeed(),
+        SetTerms("EUR", 0),
+        PutProduct("gift", "A sample", 0, "EUR"),
+        AdjustStock("gift", 9, "x"),
+    ):
+        shop.do(command)
+    ann = await town.customer()
+    where = (await ann.send("POST", "/api/orders", json={"lines": [{"sku": "gift", "quantity": 1}]})).location
+    page = where.removeprefix("/api")
+    form = (await ann.get(page)).fields(f"{page}/pay")
+    assert "card" not in form
+    assert (await ann.post(f"{page}/pay", **form)).location == page
+    assert (await ann.get(where)).json["status"] == "paid"
+    await cancel(ann, where)
+    both = {"lines": [{"sku": "gift", "quantity": 2}, {"sku": "sencha", "quantity": 1}]}
+    there = (await ann.send("POST", "/api/orders", json=both)).location
+    assert (await ann.send("POST", f"{there}/payment", json=CARD)).json["status"] == "paid"
+    await cancel(ann, there, gift=1)
+    await settle(town)
+    assert "Cancelled You have not been charged" in (await ann.get(page)).words
+    assert (await ann.get(where)).json["status"] == "refunded"
+    assert shop.totals().currencies[0].revenue_minor == 1_280
+    assert (await ann.get(there)).json["status"] == "paid"
+
+
+async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town) -> None:
+    """Booked by the merchant on the order's page, once, however often the button is pressed."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    await ann.send("POST", f"{where}/payment", json=CARD)
+    page = where.removeprefix("/api")
+    assert (await merchant.send("POST", f"{where}/return", json=TWO_THINGS["lines"])).status >= 400
+    await merchant.send("POST", f"{where}/shipment")
+    before = town.log.shop.stock("sencha")
+    assert "came back" not in (await ann.get(page)).words
+    form = (await merchant.get(page)).fields(f"/desk{page}/return")
+    for units, told in (("0", "Write how many pieces came back"), ("9", "More came back than was sent")):
+        assert told in (await merchant.post(f"/desk{page}/return", **form | {"units-sencha": units})).words
+    form["units-sencha"] = "1"
+    for _ in range(2):
+        assert (await merchant.post(f"/desk{page}/return", **form)).location == page
+    assert town.log.shop.stock("sencha") == (before[0] + 1, before[1], before[2] - 1)
+    assert "1 came back" in (await ann.get(page)).words
+    assert (await ann.post(f"/desk{page}/return", **form)).status in (403, 404)
+    assert town.log.shop.violations() == []
+
+
+async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
+    """Both have the order's page open, each with a reference of its own: the second one sees what was booked."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where = await paid_order(ann)
+    await merchant.send("POST", f"{where}/shipment")
+    page = where.removeprefix("/api")
+    first, second = [(await merchant.get(page)).fields(f"/desk{page}/return") for _ in range(2)]
+    assert (await merchant.post(f"/desk{page}/return", **first | {"units-sencha": "1"})).location == page
+    answer = await merchant.post(f"/desk{page}/return", **second | {"units-sencha": "1"})
+    assert answer.status == 409
+    assert "has 2 pieces, not 3" in answer.words
+    back = {"lines": [{"sku": "sencha", "quantity": 1}], "reference": "x", "units": 3}
+    assert (await merchant.send("POST", f"{where}/return", json=back)).json["code"] == "UnitsDiffer"
+    assert (await ann.get(where)).json["units"] == 2
+
+
+async def test_a_part_says_what_it_is_and_which_one(town: Town) -> None:
+    """Without its lines it would be the whole order; without a reference a second one would pass for the first."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where = await paid_order(ann)
+    one = {"lines": [{"sku": "sencha", "quantity": 1}]}
+    halves: list[dict[str, object]] = [{"lines": [], "reference": "p1"}, {"lines": []}, {"reference": "p1"}, {**one}]
+    for half in halves:
+        answer = await ann.send("POST", f"{where}/cancellation", json=half)
+        assert (answer.status, answer.json["code"]) == (422, "InvalidRequest"), half
+    assert (await ann.get(where)).json["units"] == 3
+    await merchant.send("POST", f"{where}/shipment")
+    assert (await merchant.send("POST", f"{where}/return", json=one)).status == 422
+    for reference in ("monday", "tuesday", "tuesday"):
+        assert (await merchant.send("POST", f"{where}/return", json=one | {"reference": reference})).status == 200
+    assert (await ann.get(where)).json["units"] == 1
+
+
+async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None:
+    """She cancelled while it was packed: the merchant hears it when he says that it has left; twice is no trouble."""
+    ann, merchant = await town.customer(), await town.merchant()
+    where, other = [f"/desk{(await paid_order(ann)).removeprefix('/api')}" for _ in range(2)]
+    desk = await merchant.get("/desk")
+    await cancel(ann, where.replace("/desk", "/api"))
+    answer = await merchant.post(where, ship="yes", **desk.fields(where))
+    assert answer.status == 409
+    assert "do not send it" in answer.words
+    for _ in range(2):
+        assert (await merchant.post(other, ship="yes", **desk.fields(other))).location == "/desk"
+
+
+async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town) -> None:
+    """She cancelled the pot while it was packed: nothing is sent off before the merchant has seen what is left."""
+    ann, merchant = await town.customer(), await town.merchant()
+    order = await paid_order(ann)
+    where = f"/desk{order.removeprefix('/api')}"
+    page = (await merchant.get("/desk")).fields(where)
+    await cancel(ann, order, kyusu=1)
+    answer = await merchant.post(where, ship="yes", **page)
+    assert answer.status == 409
+    assert "has 2 pieces, not 3. Nothing was recorded" in answer.words
+    assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["code"] == "UnitsDiffer"
+    assert (await ann.get(order)).json["status"] == "paid"
+    assert (await merchant.post(where, ship="yes", **answer.fields(where))).location == "/desk"
+    assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["status"] == "shipped"
+
+
+async def test_a_step_whose_answer_was_lost_is_done_and_not_refused(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader dies behind each: it is sent again, and the order stands there already."""
+    ann, merchant, submit = await town.customer(), await town.merchant(), town.log.submit
+    sent, dropped = await paid_order(ann), await paid_order(ann)
+
+    async def losing(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        is_first = town.log.submitted % 2 == 0
+        receipt = await submit(payload, timeout=timeout)
+        if is_first:
+            raise OutcomeUnknown("no answer in time")
+        return receipt
+
+    town.log.submitted = 0
+    monkeypatch.setattr(town.log, "submit", losing)
+    assert (await merchant.send("POST", f"{sent}/shipment")).json["status"] == "shipped"
+    assert (await merchant.send("POST", f"{sent}/delivery")).json["status"] == "delivered"
+    assert (await ann.send("POST", f"{dropped}/cancellation", json={})).json["status"] == "refund_due"
+    page = dropped.removeprefix("/api")
+    assert (await ann.post(f"{page}/cancel")).location == page
+    assert (await merchant.send("POST", f"{dropped}/shipment")).json["code"] == "TransitionRefused"
+
+
+async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town) -> None:
+    """She cancelled nothing."""
+    ann = await town.customer()
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location.removeprefix("/api")
+    form = (await ann.get(where)).fields(f"{where}/pay")
+    town.log.shop.now_ms += 3_600_000
+    page = (await ann.get((await ann.post(f"{where}/pay", **form)).location)).words
+    assert page.startswith("Your payment came too late; your money went back")
+
+
+async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A hundred lines are not a hundred questions to the log."""
+    shop, merchant, query = town.log.shop, await town.merchant(), town.log.query
+    skus = [f"sku-{number}" for number in range(100)]
+    for sku in skus:
+        shop.do(PutProduct(sku, f"Thing {sku}", 1, "EUR"))
+        shop.do(AdjustStock(sku, 1, "x"))
+    shop.do(PlaceOrder("o-1", "m-1", [Wanted(sku, 1) for sku in skus]))
+    shop.do(PayOrder("o-1", 100, "EUR", "transfer-1"))
+    asked = 0
+
+    async def counting(request: bytes, *, consistency: str, timeout: float) -> bytes:  # noqa: ASYNC109 - as the client's
+        nonlocal asked
+        asked += 1
+        return await query(request, consistency=consistency, timeout=timeout)
+
+    monkeypatch.setattr(town.log, "query", counting)
+    for url in ("/orders/o-1", "/desk"):
+        asked = 0
+        assert "Thing sku-99" in (await merchant.get(url)).words
+        assert asked < 12
+
+
+@pytest.mark.parametrize("error", BANK_ERRORS, ids=repr)
+async def test_a_bank_that_fails_after_the_payment_fails_no_order(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, error: Exception
+) -> None:
+    """The order is paid, its page says so, and the money is taken when the bank answers again."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    town.log.shop.do(OpenFeed())
+    ann, capture = await town.customer(), bank.capture
+    bank.capture = failing(error)  # type: ignore[method-assign] - for a while
+    where = await paid_order(ann)
+    await settle(town)
+    assert bank.kept == 0
+    bank.capture = capture  # type: ignore[method-assign]
+    await settle(town)
+    assert bank.kept == (await ann.get(where)).json["total_minor"]
+
+
+@pytest.mark.parametrize("error", BANK_ERRORS, ids=repr)
+async def test_a_bank_that_fails_before_the_payment_is_asked_again(tmp_path: Path, error: Exception) -> None:
+    """Whatever its library raises: the customer hears that it does not answer, and the same attempt pays later."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    ann, authorise = await town.customer(), bank.authorise
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    bank.authorise = failing(error)  # type: ignore[method-assign] - for a while
+    assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["code"] == "ProviderSilent"
+    bank.authorise = authorise  # type: ignore[method-assign]
+    assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["status"] == "paid"
+
+
+async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
+    tmp_path: Path,
+    autojump_clock: trio.testing.MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The bank let the first one lapse, and says so in words of its own: later ones are taken all the same."""
+    monkeypatch.setattr("shop_sm.web.services.event_feed.PAGE", 2)
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    shop = town.log.shop
+    shop.do(OpenFeed())
+    shop.do(RegisterCustomer("ann", "Ann"))
+    for number in range(5):
+        shop.do(PlaceOrder(f"o-{number}", "ann", [Wanted("sencha", 1)]))
+        shop.do(PayOrder(f"o-{number}", 1_280, "EUR", f"o-{number}~1"))
+        bank.aside[f"o-{number}~1"] = 1_280
+    del bank.aside["o-0~1"]
+    await settle(town)
+    assert len(bank.taken) == 4
+    assert "o-0" in caplog.text
+    bank.aside["o-0~1"] = 1_280
+    await settle(town)
+    assert len(bank.taken) == 5
+
+
+@pytest.mark.parametrize("ending", ["paid", "cancelled"])
+async def test_another_card_is_let_go_though_nobody_knows_of_it(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, ending: str
+) -> None:
+    """The process that asked the bank dies behind its yes, and she pays from the order's page, opened anew."""
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    town.log.shop.do(OpenFeed())
+    ann, authorise = await town.customer(), bank.authorise
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    with trio.CancelScope() as process:
+
+        async def dying(reference: str, amount_minor: int, currency: str, card: str) -> str:
+            await authorise(reference, amount_minor, currency, card)
+            process.cancel()
+            await trio.sleep_forever()
+            return ""
+
+        bank.authorise = dying  # type: ignore[method-assign] - with its process
+        await ann.send("POST", f"{where}/payment", json=CARD | {"attempt": "another"})
+    bank.authorise = authorise  # type: ignore[method-assign]
+    assert sum(bank.aside.values()) > 0
+    if ending == "paid":
+        assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["status"] == "paid"
+    else:
+        await cancel(ann, where)
+    await settle(town)
+    assert sum(bank.aside.values()) == bank.kept
+    assert (bank.kept > 0) == (ending == "paid")
+
+
+@pytest.mark.parametrize("ending", ["paid", "paid after a card was declined", "paid for less", "cancelled", "expired"])
+async def test_what_is_set_aside_for_an_order_is_its_price_once(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    """The log has no leader while she pays, and she loads the page again each time: it is the same payment.
+
+    Whatever becomes of the order then, no money stays set aside that did not pay it.
+    """
+    bank = Bank()
+    town = await open_town(tmp_path, provider=bank)
+    town.log.shop.do(OpenFeed())
+    ann = await town.customer()
+    where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
+    page = where.removeprefix("/api")
+
+    async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
+        raise Unavailable("no leader")
+
+    monkeypatch.setattr("shop_sm.web.pages.storefront.WITHIN_S", 0.01)
+    for _ in range(3):
+        form = (await ann.get(page)).fields(f"{page}/pay")
+        with monkeypatch.context() as patched:
+            patched.setattr(town.log, "submit", without_leader)
+            assert (await ann.post(f"{page}/pay", **form)).status == 503
+    assert len(bank.aside) == 1
+    if ending == "cancelled":
+        await cancel(ann, where)
+    elif ending == "expired":
+        town.log.shop.now_ms += 3_600_000
+        town.log.shop.do(ExpireOrders())
+    else:
+        if ending == "paid for less":
+            await cancel(ann, where, kyusu=1)
+        form = (await ann.get(page)).fields(f"{page}/pay")
+        attempt = {"attempt": "2"} if ending == "paid after a card was declined" else {}
+        assert (await ann.post(f"{page}/pay", **form | attempt)).location == page
+    await settle(town)
+    assert sum(bank.aside.values()) == bank.kept
+    assert (bank.kept > 0) == ending.startswith("paid")

@@ -1,0 +1,201 @@
+"""A browser without a window and a program without a socket: requests straight into the web application.
+
+The shop behind it is one replica in memory that loses answers if it is told to (``tests/unit/shop_sm/memory_log``).
+"""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+from dataclasses import dataclass, field
+from http.cookies import SimpleCookie
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+
+import anyio
+from argon2 import PasswordHasher
+from starlette.types import ASGIApp
+
+from shop_sm.commands import SignUp, encode_command
+from shop_sm.web.api.dispatch import Service
+from shop_sm.web.app import web_app
+from shop_sm.web.services.authentication import Visitors
+from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.event_feed import Feed
+from shop_sm.web.services.payments import PaymentProvider, TestProvider
+from shop_sm.web.services.retrying_client import PatientShop
+from tests.unit.shop_sm.memory_log import MemoryLog
+
+QUICK = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
+PASSWORD = "correct horse"
+
+
+@dataclass
+class Answer:
+    """What came back; ``location`` where it leads."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    @property
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    @property
+    def text(self) -> str:
+        return self.body.decode()
+
+    @property
+    def words(self) -> str:
+        """What the main part of a page says, without its markup, and with a plain x for the sign of multiplication."""
+        main = self.text.partition("<main")[2].partition(">")[2].partition("</main>")[0]
+        plain = html.unescape(re.sub(r"<[^>]+>", " ", main)).replace("\u00d7", "x")
+        return re.sub(r"\s+", " ", plain).strip()
+
+    @property
+    def location(self) -> str:
+        return self.headers["location"]
+
+    def fields(self, action: str) -> dict[str, str]:
+        """The fields of the form that goes to ``action``, as the page filled them."""
+        form = re.search(rf'<form[^>]*action="{re.escape(action)}".*?</form>', self.text, re.DOTALL)
+        assert form, f"no form to {action}"
+        inputs = re.findall(r"<input[^>]*>", form.group())
+        pairs = [(re.search(r'name="([^"]*)"', one), re.search(r'value="([^"]*)"', one)) for one in inputs]
+        return {name.group(1): html.unescape(value.group(1)) if value else "" for name, value in pairs if name}
+
+
+@dataclass
+class Visit:
+    """One browser: it keeps cookies."""
+
+    app: ASGIApp
+    cookies: dict[str, str] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    address: str = "192.0.2.1"
+
+    async def send(
+        self,
+        method: str,
+        url: str,
+        *,
+        json: Any = None,
+        form: dict[str, str] | None = None,
+        raw: bytes = b"",
+        is_whole: bool = True,
+        **headers: str,
+    ) -> Answer:
+        """One request; ``headers`` have underscores for hyphens. What is not whole ends with the connection."""
+        sent = {"host": "shop.test", "sec-fetch-site": "same-origin"} | self.headers
+        if json is not None:
+            raw = _json(json)
+            sent["content-type"] = "application/json"
+        if form is not None:
+            raw = urlencode(form).encode()
+            sent["content-type"] = "application/x-www-form-urlencoded"
+        sent |= {name.replace("_", "-"): value for name, value in headers.items()}
+        if self.cookies:
+            sent["cookie"] = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
+        messages: list[dict[str, Any]] = []
+
+        parts = [{"type": "http.request", "body": raw, "more_body": not is_whole}, {"type": "http.disconnect"}]
+
+        async def receive() -> dict[str, Any]:
+            if is_whole and len(parts) == 1:
+                await anyio.sleep_forever()  # a browser stays until it has the whole answer
+            return parts.pop(0)
+
+        async def send(message: Any) -> None:
+            messages.append(message)
+
+        await self.app(_scope(method, url, sent) | {"client": (self.address, 1)}, receive, send)
+        found = {}
+        for name, value in messages[0]["headers"]:
+            if name == b"set-cookie":
+                self._keep(value.decode())
+            found[name.decode()] = value.decode()
+        return Answer(messages[0]["status"], found, b"".join(one.get("body", b"") for one in messages[1:]))
+
+    def _keep(self, text: str) -> None:
+        for name, morsel in SimpleCookie(text).items():
+            self.cookies.pop(name, None)
+            if morsel.value:
+                self.cookies[name] = morsel.value
+
+    async def get(self, url: str) -> Answer:
+        return await self.send("GET", url)
+
+    async def post(self, url: str, **form: str) -> Answer:
+        """A form without script."""
+        return await self.send("POST", url, form=form)
+
+
+def _json(value: Any) -> bytes:
+    return json.dumps(value).encode()
+
+
+def _scope(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
+    parts = urlsplit(url)
+    return {
+        "type": "http",
+        "method": method,
+        "path": parts.path,
+        "raw_path": parts.path.encode(),
+        "query_string": parts.query.encode(),
+        "headers": [(name.lower().encode(), value.encode("latin-1")) for name, value in headers.items()],
+        "server": ("shop.test", 80),
+        "scheme": "http",
+        "root_path": "",
+        "http_version": "1.1",
+    }
+
+
+@dataclass
+class Town:
+    """A shop and its web application, with a merchant and goods on the shelves."""
+
+    log: MemoryLog
+    app: ASGIApp
+    ledger: Path
+    feed: Feed
+
+    def visit(self) -> Visit:
+        return Visit(self.app)
+
+    async def customer(self, name: str = "Ann") -> Visit:
+        """Somebody who has an account, with a token for the API and a cookie for pages."""
+        visit = self.visit()
+        answer = await visit.send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
+        assert answer.status == 201, answer.text
+        visit.cookies["session"] = answer.json["token"]
+        visit.headers["authorization"] = f"Bearer {answer.json['token']}"
+        return visit
+
+    async def merchant(self) -> Visit:
+        self.log.shop.do_bytes(encode_command(SignUp("m-1", "merchant", QUICK.hash(PASSWORD), is_merchant=True)))
+        visit = self.visit()
+        answer = await visit.send("POST", "/api/sessions", json={"name": "merchant", "password": PASSWORD})
+        visit.cookies["session"] = answer.json["token"]
+        visit.headers["authorization"] = f"Bearer {answer.json['token']}"
+        return visit
+
+    def payments(self, what: str = "captured") -> set[str]:
+        """References of which the provider was asked for this."""
+        lines = self.ledger.read_text().splitlines() if self.ledger.exists() else []
+        return {one["reference"] for one in map(json.loads, lines) if one["what"] == what}
+
+
+async def open_town(folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None) -> Town:
+    log = MemoryLog()
+    shop = PatientShop(log)
+    await fill_shelves(shop)
+    log.trouble = trouble
+    ledger = folder / "payments.jsonl"
+    provider = provider or TestProvider(ledger)
+    visitors = Visitors(shop, "a secret of this test")
+    visitors.hasher = QUICK
+    feed = Feed(shop, provider)
+    return Town(log, web_app(Service(shop, visitors, provider), feed, is_https=False), ledger, feed)

@@ -1,0 +1,1 @@
+"""Tests of single packages, in directories that mirror the source."""

@@ -1,0 +1,44 @@
+"""The admin listener of a real node under attack: the replica goes on as if there were none."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from replog import ask_status, local_cluster
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+
+SETTINGS = {"admin": {"address": "127.0.0.1:0"}}
+GARBAGE = (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50, b"\xff" * 100_000, b"GET /" + b"x" * 9_000, b"")
+
+
+async def pester(address: str, what: bytes) -> None:
+    """Again and again, without reading what comes."""
+    host, port = address.split(":")
+    while True:
+        try:
+            async with await trio.open_tcp_stream(host, int(port)) as stream:
+                await stream.send_all(what)
+                await trio.sleep(0.001)
+        except OSError:
+            await trio.sleep(0.001)
+        except trio.BrokenResourceError:
+            pass
+
+
+async def test_a_flood_of_nonsense_harms_no_command() -> None:
+    """Twenty who never stop ask the leader's listener; it keeps its leadership, and every command is answered."""
+    async with local_cluster(
+        state_machine="tests.system.processes.ledger_machine:Ledger", settings=SETTINGS
+    ) as cluster:
+        leader = await cluster.leader()
+        before = await ask_status(cluster.endpoint(leader))
+        async with cluster.client() as client, trio.open_nursery() as nursery:
+            for number in range(20):
+                nursery.start_soon(pester, before.admin_address, GARBAGE[number % len(GARBAGE)])
+            for number in range(300):
+                assert (await client.submit(b"%d" % number, timeout=10.0)).reply == b"1"
+            nursery.cancel_scope.cancel()
+        after = await ask_status(cluster.endpoint(leader))
+        assert (after.role, after.ballot) == ("leader", before.ballot)

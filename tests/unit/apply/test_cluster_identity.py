@@ -1,0 +1,152 @@
+"""Two honest nodes of one cluster never say that it began otherwise: whoever can't know says nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from replog.apply.applier import Applier
+from replog.apply.metadata import META_KEY, Meta, begin_new_life, encode_meta, flush
+from replog.errors import StorageError
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.cluster_identity import Lineage
+from replog.paxos.membership import Membership
+from replog.paxos.values import NO_OP, Batch, encode_value, genesis_of
+from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
+from replog.storage.state.memory_store import MemoryStateStore
+from tests.unit.node.machines import Ledger
+
+FORGED = encode_value(Batch(500, []))[:-1] + b"no list"
+LOG = (NO_OP, FORGED, *(encode_value(Batch(1_000 * second, [])) for second in range(1, 9)))
+"""A leader's barrier, what does nothing in its slot, and what clients sent."""
+FIRST = genesis_of(LOG[2])
+MIDDLE = 5
+
+
+def live(store: StateStore, through: int = len(LOG), *, is_witness: bool = False) -> StateStore:
+    """A process that applies the log up to there, and ends."""
+    applier = Applier(Ledger(), store)
+    if is_witness:
+        applier.strip()
+    while applier.applied_through < through:
+        applier.apply(Slot(applier.applied_through + 1), LOG[applier.applied_through])
+    assert applier.begin_flush()
+    applier.flush()
+    applier.end_flush()
+    return store
+
+
+def before(store: StateStore) -> StateStore:
+    """As a release left it that did not remember how the cluster began."""
+    store.put_record(GENESIS_KEY, None)
+    flush(store, store.durable_through)
+    return store
+
+
+def received(sender: StateStore) -> StateStore:
+    """With the state of another node."""
+    snapshot = sender.open_snapshot()
+    return installed(snapshot.applied_through, snapshot.name, snapshot.read(0, 2**20)[0])
+
+
+def taught(sender: StateStore) -> StateStore:
+    """A witness that goes on where another node is (``node.state_jobs.witnesses``)."""
+    records = {META_KEY: encode_meta(Meta(Slot(MIDDLE), 1_000)), BARE_KEY: b"1"}
+    if genesis := sender.get_record(GENESIS_KEY):
+        records[GENESIS_KEY] = genesis
+    return installed(Slot(MIDDLE), *sender.bare_state(Slot(MIDDLE), records))
+
+
+def installed(through: Slot, name: bytes, data: bytes) -> StateStore:
+    store = MemoryStateStore()
+    store.begin_install(name)
+    store.install_chunk(0, data)
+    store.prepare_install(through)
+    store.finish_install(through)
+    return store
+
+
+new = MemoryStateStore
+WAYS: dict[str, tuple[Callable[[], StateStore], bytes]] = {
+    "applied all of it": (lambda: live(new()), FIRST),
+    "was started again": (lambda: live(live(new(), MIDDLE)), FIRST),
+    "was started again before the first command": (lambda: live(live(new(), 1)), FIRST),
+    "received a state": (lambda: live(received(live(new(), MIDDLE))), FIRST),
+    "received a state from before the first command": (lambda: live(received(live(new(), 1))), FIRST),
+    "is of the release before": (lambda: live(before(live(new(), MIDDLE))), b""),
+    "received a state of the release before": (lambda: live(received(before(live(new(), MIDDLE)))), b""),
+    "is a witness": (lambda: live(new(), is_witness=True), FIRST),
+    "is a witness that was started again": (lambda: live(live(new(), MIDDLE, is_witness=True)), FIRST),
+    "is a witness of the release before": (lambda: live(before(live(new(), MIDDLE, is_witness=True))), b""),
+    "is a witness since it was started again": (lambda: live(live(new(), MIDDLE), is_witness=True), FIRST),
+    "is a witness since the update": (lambda: live(before(live(new(), MIDDLE)), is_witness=True), b""),
+    "is a witness that was taught": (lambda: live(taught(live(new(), MIDDLE))), FIRST),
+    "is a witness that the release before taught": (lambda: live(taught(before(live(new(), MIDDLE)))), b""),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_node_knows_the_first_command_or_none(way: str) -> None:
+    """Whichever way it came to where it is; a state that was removed is made from the log like the first one."""
+    make, expected = WAYS[way]
+    assert Applier(Ledger(), make()).genesis == expected
+
+
+def test_the_log_of_another_cluster_is_not_run() -> None:
+    """Who taught it did not say whose it is: nothing of it becomes durable."""
+    store = MemoryStateStore()
+    store.put_record(GENESIS_KEY, genesis_of(LOG[3]))
+    with pytest.raises(StorageError, match="learned from a node of another cluster with the same name"):
+        live(store)
+    store.crash()
+    assert store.durable_through == 0
+
+
+def test_what_is_no_batch_is_not_the_first_one() -> None:
+    """A log that is only looked at passes over it, as those did that applied it."""
+    assert [genesis_of(value) for value in LOG[:2]] == [b"", b""]
+
+
+def test_a_restored_cluster_begins_once() -> None:
+    """Founders begin with one state and all see its next command; a witness that came between them can't know."""
+    saved = live(new(), MIDDLE)
+    begin_new_life(saved, bytes(16))
+    position = Applier(Ledger(), saved).applied_through
+    nodes = [Applier(Ledger(), received(saved)) for _ in range(2)]
+    nodes.append(Applier(Ledger(), taught(saved)))
+    for node in nodes:
+        assert node.genesis == b""
+        for value in LOG[-2:]:
+            node.apply(Slot(node.applied_through + 1), value)
+    assert position > MIDDLE
+    assert [node.genesis for node in nodes] == [genesis_of(LOG[-2])] * 2 + [b""]
+
+
+FOUNDERS = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
+SINCE = Membership(2, (NodeId(1), NodeId(2)), (), NodeId(4))
+
+
+@pytest.mark.parametrize(
+    "membership",
+    [
+        FOUNDERS,
+        Membership(1, FOUNDERS.voters, (NodeId(4),)),
+        SINCE,
+        Membership(3, (NodeId(4),), (), NodeId(5)),
+    ],
+    ids=["a founder", "with a learner", "who knows a change", "who knows two"],
+)
+def test_members_of_one_cluster_have_the_same_founders(membership: Membership) -> None:
+    """Some know of changes that others have yet to learn: they have to hear each other for that."""
+    own, other = Lineage.of(FIRST, FOUNDERS), Lineage.of(b"", membership)
+    assert own.refusal_of(NodeId(1), NodeId(2), other) == other.refusal_of(NodeId(2), NodeId(1), own) == ""
+
+
+def test_nobody_is_told_to_give_up_what_he_did_not_look_at() -> None:
+    """Either side may have the data: whoever reads this on one machine does not see the other."""
+    own = Lineage.of(FIRST, FOUNDERS)
+    for other in (Lineage(genesis_of(LOG[3])), Lineage(founders=(NodeId(2),))):
+        refusal = own.refusal_of(NodeId(1), NodeId(2), other)
+        assert "Wipe nothing before" in refusal
+        assert "`replog inspect DIR`" in refusal

@@ -1,0 +1,89 @@
+"""In what two members must agree beside the log, and how a difference is told."""
+
+from __future__ import annotations
+
+import types
+
+import attrs
+import pytest
+
+from replog.apply import compatibility as machine_terms_module
+from replog.apply import metadata
+from replog.apply.applier import Applier
+from replog.apply.compatibility import APPLY_VERSION, difference, machine_terms, python_tag
+from replog.apply.sessions import SessionOptions
+from replog.errors import StorageError
+from replog.paxos.ballot import Slot
+from replog.paxos.values import NO_OP
+from replog.storage.state.memory_store import MemoryStateStore
+from tests.unit.node.machines import Ledger
+
+
+def test_members_with_the_same_options_agree() -> None:
+    """Two processes of one installation find nothing."""
+    assert difference(machine_terms(SessionOptions()), machine_terms(SessionOptions())) == ""
+
+
+@pytest.mark.parametrize("name", attrs.fields_dict(SessionOptions))
+def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
+    """When a session ends and what is kept for it is decided by each replica for itself."""
+    usual = SessionOptions()
+    value = getattr(usual, name)
+    other = attrs.evolve(usual, **{name: value + 1})
+    told = difference(machine_terms(usual), machine_terms(other))
+    assert told == f"[sessions] {name}: {value} here, {value + 1} there"
+
+
+def test_a_term_that_only_one_knows_is_a_difference() -> None:
+    """A newer version may have one more; which of the two it is does not matter."""
+    assert difference((("a", "1"),), (("a", "1"), ("b", "2"))) == "b: unknown here, 2 there"
+    assert difference((("a", "1"), ("b", "2")), (("a", "1"),)) == "b: 2 here, unknown there"
+
+
+def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever goes back to older code would run the log on from there, and come to what no other replica has."""
+    store = MemoryStateStore()
+    applier = Applier(Ledger(), store)
+    applier.apply(Slot(1), NO_OP)
+    assert applier.begin_flush()
+    applier.flush()
+    applier.end_flush()
+    assert Applier(Ledger(), store).applied_through == 1
+    monkeypatch.setattr(metadata, "APPLY_VERSION", APPLY_VERSION - 1)
+    with pytest.raises(StorageError, match=f"has version {APPLY_VERSION} there, and {APPLY_VERSION - 1} in this"):
+        Applier(Ledger(), store)
+
+
+def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
+    """What a member says that runs on this Python."""
+    return {
+        "sys": types.SimpleNamespace(
+            implementation=types.SimpleNamespace(cache_tag=f"cpython-3{minor}", name="cpython"),
+            version_info=(3, minor, int(micro)),
+        ),
+        "platform": types.SimpleNamespace(
+            python_version=lambda: f"3.{minor}.{micro}", machine=lambda: "x86_64", python_compiler=lambda: compiler
+        ),
+    }
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        (python(11, "2", "GCC 12"), python(11, "9", "Clang 18"), True),
+        (python(11, "2", "GCC 12"), python(12, "2", "GCC 12"), False),
+        (python(14, "0", "GCC 12"), python(14, "0", "GCC 12"), True),
+        (python(14, "0", "GCC 12"), python(14, "1", "GCC 12"), False),
+        (python(14, "0", "GCC 12"), python(14, "0", "Clang 18"), False),
+    ],
+)
+def test_which_pythons_may_run_one_log(
+    one: dict[str, object], other: dict[str, object], is_same: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One minor version; from 3.14 on one build, since how deep a command may recurse follows from it."""
+    tags: list[str] = []
+    for says in (one, other):
+        for name, module in says.items():
+            monkeypatch.setattr(machine_terms_module, name, module)
+        tags.append(python_tag())
+    assert (tags[0] == tags[1]) is is_same

@@ -1,0 +1,167 @@
+"""The drill: a shop under load is saved, destroyed, and brought back to a moment; then the money is counted.
+
+``python -m tests.unit.backup.drill`` (``make drill``) does it with 6,919 real orders, the tests with a few. Backup, archive
+and restore are the commands that an operator types.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from replog import LocalCluster, ask_status, connect, local_cluster
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
+from shop_sm import ShopClient
+from shop_sm.answers import Totals, decode_answer
+from shop_sm.cli.audit import audit_all
+from shop_sm.queries import TotalsQuery, encode_query
+from shop_sm.tools.cdnow import Import, read_purchases, sample_file
+from shop_sm.tools.importer import Loader, Progress
+
+MACHINE = "shop_sm:Shop"
+DEADLINE_S = 120.0
+
+
+@attrs.frozen
+class Counted:
+    """The shop at one slot, and all its money."""
+
+    slot: int
+    totals: Totals
+
+
+async def replog(*words: object) -> dict[str, Any]:
+    """What a command prints for programs."""
+    command = [sys.executable, "-m", "replog", *map(str, words), "--json"]
+    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    assert done.returncode == 0, done.stderr.decode()
+    fields: dict[str, Any] = json.loads(done.stdout)
+    return fields
+
+
+@asynccontextmanager
+async def archived(cluster: LocalCluster, folder: Path) -> AsyncIterator[None]:
+    """The log is written down while the block lasts, to its end."""
+    words = ["archive", folder, "--endpoints", ",".join(cluster.endpoints), "--every", "1"]
+    process = await trio.lowlevel.open_process(
+        [sys.executable, "-m", "replog", *map(str, words)], stdout=subprocess.DEVNULL
+    )
+    try:
+        yield
+        last = (await ask_status(cluster.endpoints[0])).applied_through
+        with trio.fail_after(DEADLINE_S):
+            while (await ask_status(cluster.endpoints[0])).archived_through < last:  # noqa: ASYNC110 - another process
+                await trio.sleep(0.1)
+    finally:
+        process.send_signal(signal.SIGTERM)
+        assert await process.wait() == 0
+
+
+async def count(cluster: LocalCluster) -> Counted:
+    """At whatever slot the answer was given."""
+    async with connect(cluster.endpoints) as client:
+        answer = await client.read(encode_query(TotalsQuery()))
+        totals = decode_answer(answer.reply)
+        assert isinstance(totals, Totals)
+        return Counted(answer.applied_through, totals)
+
+
+class Customers:
+    """They place the orders of the sample, and then the same again, until the block ends."""
+
+    def __init__(self, cluster: LocalCluster, orders: int | None) -> None:
+        self._cluster = cluster
+        with sample_file() as path:
+            self._purchases = read_purchases(path)[:orders]
+        self._before = 0
+        self._progress = Progress(0)
+
+    @property
+    def placed(self) -> int:
+        """Orders so far."""
+        return self._before + self._progress.done
+
+    def _watch(self, now: Progress) -> None:
+        self._progress = now
+
+    async def buy(self) -> None:
+        async with connect(self._cluster.endpoints) as client:
+            for number in itertools.count():
+                imported = Import(f"sample-{number}", self._purchases)
+                await Loader(ShopClient(client), imported, outstanding=16, watch=self._watch).load()
+                self._before, self._progress = self.placed, Progress(0)
+
+    async def go_on(self) -> None:
+        """Until a third of the sample more is placed."""
+        goal = self.placed + len(self._purchases) // 3
+        with trio.fail_after(DEADLINE_S):
+            while self.placed < goal:  # noqa: ASYNC110 - told by a callback a thousand times a second
+                await trio.sleep(0.002)
+
+
+async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str], None] = lambda _text: None) -> Counted:
+    """Returns what was counted; raises ``AssertionError`` if the restored shop differs by a cent.
+
+    Parameters
+    ----------
+    folder: where all of it happens.
+    orders: how many of the sample are placed; None: all.
+    say: told each step.
+    """
+    async with local_cluster(state_machine=MACHINE, data_dir=folder / "shop") as cluster:
+        customers = Customers(cluster, orders)
+        async with archived(cluster, folder / "archive"), trio.open_nursery() as nursery:
+            nursery.start_soon(customers.buy)
+            await customers.go_on()
+            say(f"{customers.placed:,} orders are placed, and more come: taking a backup")
+            backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
+            await customers.go_on()
+            expected = await count(cluster)
+            say(f"counted the money at slot {expected.slot:,}; the backup stands at {backup['slot']:,}")
+            await customers.go_on()
+            nursery.cancel_scope.cancel()
+        later = await count(cluster)
+    shutil.rmtree(folder / "shop")
+    say(f"{customers.placed:,} orders are placed, and every data directory is destroyed")
+    assert later.totals != expected.totals, "nothing happened behind the moment that is restored"
+
+    words = ["--member", "n1=127.0.0.1:7101", "--archive", folder / "archive", "--state-machine", MACHINE]
+    new = folder / "new"
+    new.mkdir()
+    restored = await replog("restore", backup["path"], new / "n1", *words, "--slot", expected.slot)
+    (new / CLUSTER_ID_FILE).write_text(restored["cluster_id"])
+    async with local_cluster(state_machine=MACHINE, data_dir=new) as cluster:
+        say(f"restored to slot {restored['slot']:,}; two more nodes join")
+        for _ in range(2):
+            await cluster.join()
+        found = await count(cluster)
+        audit = await audit_all(cluster.endpoints, 10.0)
+    assert found.totals == expected.totals, (found.totals, expected.totals)
+    assert audit.is_sound, audit
+    assert not audit.unreachable, audit.unreachable
+    assert len(audit.audits) == 3
+    return expected
+
+
+def main() -> None:
+    """The whole sample."""
+    with tempfile.TemporaryDirectory(prefix="replog-drill-", dir="/var/tmp") as folder:
+        counted = trio.run(lambda: drill(Path(folder), say=print))
+    for row in counted.totals.currencies:
+        print(f"{row.orders:,} orders, {row.revenue_minor / 100:,.2f} {row.currency}: right to the cent")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,107 @@
+"""Backups of small states, made without a cluster; and what one session says to whoever restored them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from replog.apply.applier import Applier
+from replog.apply.compatibility import machine_terms
+from replog.apply.metadata import META_KEY, decode_meta
+from replog.apply.outcomes import SessionOpened
+from replog.apply.sessions import SessionOptions
+from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch, encode_value
+from replog.storage.state.backup_file import BackupFacts, BackupWriter
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.node.machines import Ledger
+
+CLUSTER = bytes(range(16))
+MADE_AT_MS = 1_700_000_000_000
+SECOND_MS = 1_000
+KEY = session_key(b"s" * 16)
+
+
+class Life:
+    """One replica's log and state; a slot a call, a second of log time each."""
+
+    def __init__(self, folder: Path, began_later_ms: int = 0) -> None:
+        self._began_ms = MADE_AT_MS + began_later_ms
+        self.store = LmdbStateStore.open(folder, map_step_bytes=2**20)
+        self.applier = Applier(Ledger(), self.store)
+        self.log: dict[Slot, bytes] = {}
+        self.session = 0
+
+    def slot(self, *submissions: Commands | OpenSession, time_ms: int | None = None) -> list[object]:
+        """What was told."""
+        slot = Slot(self.applier.applied_through + 1)
+        now_ms = self._began_ms + len(self.log) * SECOND_MS if time_ms is None else time_ms
+        self.log[slot] = encode_value(Batch(now_ms, [msgspec.msgpack.encode(one) for one in submissions]))
+        return [message for _, message, _ in self.applier.apply(slot, self.log[slot])]
+
+    def open(self, key: bytes = KEY) -> int:
+        (opened,) = self.slot(OpenSession(key))
+        assert isinstance(opened, SessionOpened)
+        self.session = opened.session
+        return self.session
+
+    def commands(self, first: int, *payloads: bytes) -> Commands:
+        """Nothing is ever acknowledged, so every reply is kept."""
+        return Commands(self.session, first, 1, list(payloads), KEY)
+
+    def flush(self) -> None:
+        assert self.applier.begin_flush()
+        self.applier.flush()
+        self.applier.end_flush()
+
+    def restart(self) -> None:
+        """As a new process does, from what is durable."""
+        self.applier = Applier(Ledger(), self.store)
+
+
+def lived(folder: Path, commands: int = 3, began_later_ms: int = 0) -> Life:
+    """A session with some commands, a slot each."""
+    life = Life(folder, began_later_ms)
+    life.open()
+    for number in range(1, commands + 1):
+        life.slot(life.commands(number, b"a"))
+    return life
+
+
+def save(
+    life: Life, path: Path, *, made_at_ms: int = MADE_AT_MS, change: Callable[[bytes], bytes] = bytes
+) -> BackupFacts:
+    """A backup of what a life has come to."""
+    life.flush()
+    snapshot = life.store.open_snapshot()
+    writer = BackupWriter(path.with_name(path.name + ".partial"))
+    try:
+        data, is_last = snapshot.read(0, 2**30)
+        assert is_last
+        writer.add(change(data))
+        meta = decode_meta(writer.records()[META_KEY])
+        facts = BackupFacts(
+            cluster_id=CLUSTER.hex(),
+            slot=meta.applied_through,
+            log_time_ms=meta.log_time_ms,
+            digest=meta.digest.hex(),
+            made_at_ms=made_at_ms,
+            node="n2",
+            is_compared=True,
+            members={"n1": "127.0.0.1:7101", "n2": "127.0.0.1:7102", "n3": "127.0.0.1:7103"},
+            release="0.1.0",
+            terms=dict(machine_terms(SessionOptions())),
+            snapshot=snapshot.name.hex(),
+            stream_bytes=writer.stream_bytes,
+            sha256=writer.sha256,
+            genesis=writer.records().get(GENESIS_KEY, b"").hex(),
+        )
+        writer.finish(facts, path)
+    finally:
+        writer.close()
+        snapshot.close()
+    return facts

@@ -1,0 +1,58 @@
+"""An archive leads on from a backup of its own log alone, and what differs is not blamed on the state machine alone."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from replog.backup.restore import Point, Restored, restore_backup
+from replog.backup.segment_file import SegmentWriter
+from replog.errors import Refused
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.values import Batch, encode_value
+from tests.unit.node.machines import Ledger
+
+from .saved import CLUSTER, lived, save
+
+
+def write_archive(folder: Path, log: Mapping[Slot, bytes], digests: Mapping[Slot, str]) -> None:
+    folder.mkdir()
+    writer = SegmentWriter(folder, CLUSTER.hex(), None)
+    for slot, value in log.items():
+        writer.add(slot, value)
+    writer.finish(digests)
+
+
+def restored(path: Path, archive: Path) -> Restored:
+    point = Point(archive=archive, make_machine=Ledger)
+    directory = path.with_name(f"from-{archive.name}")
+    return restore_backup(path, directory, node=NodeId(1), founders=(NodeId(1),), point=point)
+
+
+def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
+    """Two clusters of the same name have the same id; at the backup's slot the second one was at another moment."""
+    life = lived(quick_path / "life")
+    path = quick_path / "a.backup"
+    facts = save(life, path)
+    life.slot(life.commands(4, b"a"))
+    write_archive(quick_path / "own", life.log, {})
+    assert restored(path, quick_path / "own").stood.applied_through == facts.slot + 1
+
+    other = {slot: encode_value(Batch(1_800_000_000_000 + slot, [])) for slot in life.log}
+    write_archive(quick_path / "other", other, {})
+    with pytest.raises(Refused, match="has another log at slot 4 than this backup"):
+        restored(path, quick_path / "other")
+
+
+def test_another_state_has_more_than_one_cause(quick_path: Path) -> None:
+    """The right state machine was given, and the log led elsewhere all the same: the sentence says why that may be."""
+    life = lived(quick_path / "life")
+    path = quick_path / "a.backup"
+    save(life, path)
+    life.slot(life.commands(4, b"a"))
+    life.slot(life.commands(5, b"a"))
+    write_archive(quick_path / "own", life.log, {Slot(5): "00" * 32})
+    with pytest.raises(Refused, match=r"--state-machine.*two clusters"):
+        restored(path, quick_path / "own")

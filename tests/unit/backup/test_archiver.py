@@ -1,0 +1,261 @@
+"""Backup and archive lead to any slot and any moment; an archive that is broken says so while the cluster lives."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog import Client, LocalCluster, ask_status, local_cluster
+from replog.backup.archiver import ArchiveOptions, Archiver, Segment, Standstill
+from replog.backup.create import take_backup
+from replog.backup.restore import Point, restore_backup
+from replog.errors import Damaged, Refused
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.state_machine import Command, State, StateMachine
+from replog.storage.datadir.layout import format_directory
+from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.node.machines import Ledger
+
+from .saved import CLUSTER
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+
+MACHINE = "tests.unit.node.machines:Ledger"
+FOUNDERS = (NodeId(1),)
+
+
+class Generous(Ledger):
+    """A later version, say: it runs every command, and answers otherwise."""
+
+    def apply(self, state: State, command: Command) -> bytes:
+        return super().apply(state, command) + b"!"
+
+
+@asynccontextmanager
+async def archived(cluster: LocalCluster, folder: Path, **options: object) -> AsyncIterator[list[Segment]]:
+    """The archive grows while the block lasts, and has everything when it ends."""
+    found: list[Segment] = []
+    troubles: list[str] = []
+    settings = ArchiveOptions(**{"segment_bytes": 2_000, "segment_s": 0.5, **options})  # type: ignore[arg-type]
+    archiver = Archiver(cluster.endpoints, folder, settings, found.append, troubles.append)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(archiver.run)
+        yield found
+        last = (await ask_status(cluster.endpoints[0])).applied_through
+        with trio.fail_after(30):
+            while (await ask_status(cluster.endpoints[0])).archived_through < last:  # noqa: ASYNC110 - another process
+                await trio.sleep(0.02)
+        nursery.cancel_scope.cancel()
+    assert not troubles
+
+
+def counted(directory: Path) -> int:
+    """How many commands the restored state has run."""
+    store = LmdbStateStore.open(directory / "state", map_step_bytes=2**20)
+    try:
+        return int(store.get(b"total") or b"0")
+    finally:
+        store.close()
+
+
+async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
+    """One command a slot, so the state says by itself where it stands; the end of the archive is the last command."""
+    folder = tmp_path / "archive"
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        async with archived(cluster, folder) as segments:
+            slots = [(await client.submit(b"a")).slot for _ in range(50)]
+            path, facts = await take_backup(cluster.endpoints, tmp_path)
+            slots += [(await client.submit(b"b" * 100)).slot for _ in range(100)]
+        assert len(segments) > 2
+        assert (await client.status()).archived_through == segments[-1].facts.last_slot
+
+    def restored(name: str, machine: type[StateMachine] = Ledger, **point: object) -> tuple[int, int]:
+        to = Point(archive=folder, make_machine=machine, **point)  # type: ignore[arg-type]
+        found = restore_backup(path, tmp_path / name, node=NodeId(1), founders=FOUNDERS, point=to)
+        return found.stood.applied_through, counted(tmp_path / name)
+
+    assert facts.slot >= slots[49]
+    assert restored("end") == (segments[-1].facts.last_slot, 150)
+    assert restored("slot", slot=Slot(slots[99])) == (slots[99], 100)
+    moment_ms = segments[-2].facts.time_ms
+    stood, count = restored("moment", time_ms=moment_ms)
+    assert stood >= segments[-2].facts.last_slot
+    assert count == sum(slot <= stood for slot in slots)
+    with pytest.raises(Refused, match="ends at slot"):
+        restored("later", slot=Slot(10**6))
+    with pytest.raises(Refused, match="take an older one"):
+        restored("earlier", slot=Slot(2))
+    with pytest.raises(Refused, match="another state than the replicas had"):
+        restored("other", machine=Generous)
+    assert not any((tmp_path / "other").iterdir())
+
+
+async def test_who_came_later_is_told(tmp_path: Path) -> None:
+    """Of the archive that goes on though none of the members is left that it began with."""
+    options = ArchiveOptions(segment_s=0.5)
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        archiver = Archiver(cluster.endpoints, tmp_path / "archive", options, lambda _: None, lambda _: None)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(archiver.run)
+            await client.submit(b"a")
+            newcomer = await cluster.join()
+            await client.change_members([newcomer])
+            last = (await client.submit(b"a")).slot
+            with trio.fail_after(30):
+                while (await ask_status(cluster.endpoints[1])).archived_through < last:  # noqa: ASYNC110 - as above
+                    await trio.sleep(0.02)
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
+    """It is a service: nobody starts it again when the last node has come back."""
+    troubles: list[str] = []
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        options = ArchiveOptions(segment_s=0.5)
+        archiver = Archiver(cluster.endpoints, tmp_path / "archive", options, lambda _: None, troubles.append)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(archiver.run)
+            first = (await client.submit(b"a")).slot
+            with trio.fail_after(60):
+                while (await client.status()).archived_through < first:  # noqa: ASYNC110 - another process
+                    await trio.sleep(0.02)
+                cluster.kill("n1")
+                await cluster.wait_ended("n1")
+                while not troubles:  # noqa: ASYNC110 - it has no event
+                    await trio.sleep(0.1)
+                await cluster.start("n1")
+                last = (await client.submit(b"a")).slot
+                while (await client.status()).archived_through < last:  # noqa: ASYNC110 - as above
+                    await trio.sleep(0.02)
+            nursery.cancel_scope.cancel()
+    assert "nobody can be asked for the log" in troubles[0]
+
+
+async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) -> None:
+    """A segment that was deleted, and one that was damaged, end the archiver when it begins; one that goes while it
+    runs ends it at the next segment."""
+    folder = tmp_path / "archive"
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        async with archived(cluster, folder) as segments:
+            for _ in range(100):
+                await client.submit(b"a" * 100)
+        middle, newest = segments[1].path, segments[-1].path
+        for path in (middle, newest):
+            kept = path.read_bytes()
+            path.write_bytes(kept[:-1] + bytes([kept[-1] ^ 1])) if path == newest else path.unlink()
+            with pytest.RaisesGroup(Damaged, flatten_subgroups=True):
+                async with archived(cluster, folder):
+                    await trio.sleep(30)
+            path.write_bytes(kept)
+        with pytest.RaisesGroup(Damaged, flatten_subgroups=True):
+            async with archived(cluster, folder) as more:
+                await client.submit(b"a" * 3_000)
+                while not more:  # noqa: ASYNC110 - it has no event either
+                    await trio.sleep(0.02)
+                more[-1].path.unlink()
+                await client.submit(b"a" * 3_000)
+                await trio.sleep(30)
+
+
+async def test_an_old_segment_that_goes_bad_is_found(tmp_path: Path) -> None:
+    """One bit, long after the segment was written, while the archiver has nothing to write."""
+    folder = tmp_path / "archive"
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        async with archived(cluster, folder) as segments:
+            for _ in range(100):
+                await client.submit(b"a" * 100)
+        old = segments[1].path
+        with pytest.RaisesGroup(pytest.RaisesExc(Damaged, match=old.name), flatten_subgroups=True):
+            async with archived(cluster, folder, look_every_s=0.01):
+                await trio.sleep(0.5)
+                last = old.read_bytes()[-1]
+                with old.open("r+b") as file:  # in place: the archiver may look at any moment
+                    file.seek(-1, os.SEEK_END)
+                    file.write(bytes([last ^ 1]))
+                await trio.sleep(30)
+
+
+async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> None:
+    """It has the old one's name and id: its log is no continuation, neither while it is shorter nor once it is longer,
+    and the archive is left as it was."""
+    folder = tmp_path / "archive"
+    for life in ("first", "second"):
+        membership = Membership(version=1, voters=FOUNDERS)
+        format_directory(tmp_path / life / "n1", node=NodeId(1), cluster=CLUSTER, membership=membership)
+
+    async def refused(match: str, **options: object) -> None:
+        with pytest.RaisesGroup(pytest.RaisesExc(Refused, match=match), flatten_subgroups=True):
+            async with archived(cluster, folder, **options):
+                await trio.sleep(30)
+
+    async def said(client: Client, count: int) -> None:
+        for _ in range(count):
+            await client.submit(b"a")
+
+    first = local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path / "first")
+    async with first as cluster, cluster.client() as client, archived(cluster, folder):
+        await said(client, 20)
+    held = sorted(folder.glob("*.segment"))
+    second = local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path / "second")
+    async with second as cluster, cluster.client() as client:
+        await said(client, 3)
+        await refused("has not come to slot")
+        await refused("has not come to slot", begins_anew=True)
+        await said(client, 40)
+        await refused("has something else at slot")
+        await refused("has something else at slot", begins_anew=True)
+        assert sorted(folder.glob("*.segment")) == held
+        await refused("has something else at slot", command="true")
+        assert (await client.status()).archived_through == 0, "nothing of this cluster is in an archive"
+
+
+async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
+    """As an operator runs it: `--command` carries them away, a signal ends it with all that there is, and the next run
+    goes on behind that."""
+    store = tmp_path / "store"
+    store.mkdir()
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        words = ["archive", tmp_path / "spool", "--endpoints", *cluster.endpoints, "--every", "0.5", "--json"]
+        last = 0
+        for _ in range(2):
+            process = await trio.lowlevel.open_process(
+                [sys.executable, "-m", "replog", *map(str, words), "--command", f"cp {{}} {store}"],
+                stdout=subprocess.PIPE,
+            )
+            assert process.stdout is not None
+            for _ in range(3):
+                last = (await client.submit(b"a")).slot
+            told = b""
+            with trio.fail_after(30):
+                while not told.endswith(b"\n") or json.loads(told.splitlines()[-1])["last_slot"] < last:
+                    told += await process.stdout.receive_some()
+                last = (await client.submit(b"a")).slot
+                while not any((tmp_path / "spool").glob("*.partial")):  # until it has come: it begins a segment
+                    if (await client.status()).archived_through >= last:
+                        break
+                    await trio.sleep(0.02)
+            process.terminate()
+            while more := await process.stdout.receive_some():
+                told += more
+            assert await process.wait() == 0
+            facts = [json.loads(line) for line in told.splitlines()]
+            assert facts[-1]["last_slot"] == last
+    assert len(list((tmp_path / "spool").glob("*.segment"))) == 1
+    assert len(list(store.iterdir())) >= 3
+
+
+def test_a_log_of_which_nothing_comes_is_told_once() -> None:
+    """One that does not grow, or comes slowly, is as it should be."""
+    standstill = Standstill()
+    looks = [(7, 7), (7, 7), (7, 9), (8, 12), (8, 12), (8, 13), (13, 13), (13, 20), (13, 13), (13, 20), (13, 20)]
+    assert [standstill.is_new(*look) for look in looks] == [False] * 4 + [True] + [False] * 5 + [True]

@@ -1,0 +1,85 @@
+"""Taking a backup of nodes that only speak as nodes do: what it waits for before it takes a state for whole."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog.backup import create
+from replog.backup.create import take_backup
+from replog.errors import Unavailable
+from replog.wire.client_messages import StatePiece
+from tests.unit.cli.fake_nodes import fake_cluster
+
+from .saved import Life, lived
+
+
+def state_of(life: Life) -> StatePiece:
+    """As a node gives it, all in one piece."""
+    life.flush()
+    snapshot = life.store.open_snapshot()
+    try:
+        data, is_last = snapshot.read(0, 2**30)
+        return StatePiece(snapshot.name, life.applier.applied_through, 0, is_last, data)
+    finally:
+        snapshot.close()
+
+
+def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
+    """All nodes have just started and know of three slots; the fourth was acknowledged, and whoever comes to lead finds
+    it."""
+    life = lived(quick_path / "state", commands=2)
+    states = [state_of(life)]
+    life.slot(life.commands(3, b"acknowledged"))
+    states.append(state_of(life))
+    life.store.close()
+    before, after = (state.applied_through for state in states)
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.status = {"role": "follower", "chosen_through": before, "applied_through": before}
+            node.status["agreed_through"] = after
+
+        def come_to_lead() -> None:
+            if len(nodes[0].questions) > 2:
+                nodes[0].status |= {"role": "leader", "chosen_through": after, "applied_through": after}
+
+        nodes[0].on_asked = come_to_lead
+        nodes[2].on_fetch = lambda: states.pop(0) if len(states) > 1 else states[0]
+        _, facts = trio.run(partial(take_backup, [nodes[0].address], quick_path / "saved", node="n3"))
+    assert facts.slot == after
+
+
+def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is given up in time, and leaves nothing behind."""
+    monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)
+    with fake_cluster(2) as nodes:
+        nodes[0].status = {"role": "follower"}
+        with pytest.raises(Unavailable, match="no leader answered"):
+            trio.run(partial(take_backup, [nodes[0].address], quick_path / "saved"))
+    assert not list(quick_path.glob("saved/*.backup"))
+
+
+def test_a_node_that_does_not_go_on_is_left_for_the_next(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that is cut off comes last though it is a learner; one that stands still without a reason costs seconds."""
+    monkeypatch.setattr(create, "READY_S", 0.3)
+    life = lived(quick_path / "state", commands=2)
+    state = state_of(life)
+    life.store.close()
+    through = state.applied_through
+    with fake_cluster(4) as nodes:
+        for node in nodes:
+            node.status = {"role": "follower", "leader": "n1", "applied_through": through, "agreed_through": through}
+            node.status |= {"voters": ["n1", "n3", "n4"], "learners": ["n2"], "is_voter": True}
+            node.on_fetch = lambda: state
+        nodes[0].status |= {"role": "leader"}
+        nodes[1].status |= {"role": "learner", "is_voter": False, "leader": "", "applied_through": 1}
+        nodes[2].status |= {"applied_through": 1}
+        _, facts = trio.run(partial(take_backup, [nodes[0].address], quick_path / "saved"))
+        assert facts.node == "n4"
+        for node in nodes[2:]:
+            node.status |= {"links": {"n1": "timed out"}}
+        _, facts = trio.run(partial(take_backup, [nodes[0].address], quick_path / "saved"))
+        assert facts.node == "n1"

@@ -1,0 +1,217 @@
+"""A stopped node is given the state of a backup: that one it goes on from, whatever its log would make of it."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from crc32c import crc32c
+
+from replog.apply.metadata import read_meta
+from replog.backup.install import install_backup
+from replog.errors import Damaged, Refused
+from replog.node.driver.reconcile import reconcile
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Member, Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.genesis import note_genesis
+from replog.storage.datadir.layout import format_directory, open_directory
+from replog.storage.log.interface import LogStore
+from replog.storage.state.backup_file import BackupFile
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.storage.log.test_space import small_disk
+
+from .saved import CLUSTER, SECOND_MS, lived, save
+
+N3 = NodeId(3)
+ALONE = Membership(version=1, voters=(N3,))
+BALLOT = Ballot(1, N3)
+
+
+@pytest.fixture
+def backup(quick_path: Path) -> Path:
+    """At slot 4."""
+    life = lived(quick_path / "other")
+    save(life, quick_path / "one.backup")
+    life.store.close()
+    return quick_path / "one.backup"
+
+
+def formatted(path: Path, cluster: bytes = CLUSTER, membership: Membership = ALONE, node: NodeId = N3) -> Path:
+    """With an empty log."""
+    format_directory(path, node=node, cluster=cluster, membership=membership)
+    return path
+
+
+def logged(
+    path: Path,
+    *,
+    commands: int = 9,
+    later_ms: int = 0,
+    membership: Membership = ALONE,
+    node: NodeId = N3,
+    first: int = 1,
+) -> Path:
+    """With the log of such a life, which began so much later, from the slot ``first`` on; its state is not there."""
+    life = lived(path.with_name(f"life of {path.name}"), commands, later_ms)
+    life.store.close()
+    records = tuple(
+        AcceptedSlot(slot, BALLOT, crc32c(value), value) for slot, value in life.log.items() if slot >= first
+    )
+    with log_of(formatted(path, membership=membership, node=node)) as log:
+        log.write([LogWrite(BALLOT, records, records[-1].slot)])
+    return path
+
+
+@contextmanager
+def log_of(path: Path) -> Iterator[LogStore]:
+    opened = open_directory(path)
+    log = opened.open_log()
+    log.recover()
+    yield log
+    log.close()
+    opened.close()
+
+
+@pytest.mark.parametrize("state", ["none", "another", "damaged"])
+def test_the_node_goes_on_from_the_state_of_the_backup(quick_path: Path, backup: Path, state: str) -> None:
+    """Whatever it had, and though its log begins at the first slot; what that says chosen below it goes."""
+    directory = logged(quick_path / "n3")
+    if state != "none":
+        life = lived(directory / "state", commands=9)
+        life.flush()
+        life.store.close()
+    if state == "damaged":
+        (directory / "state/data.mdb").write_bytes(b"not a state")
+    facts = install_backup(backup, directory)
+    opened = open_directory(directory)
+    log, store = opened.open_log(), LmdbStateStore.open(opened.state_path)
+    try:
+        assert read_meta(store).digest.hex() == facts.digest
+        recovered = reconcile(log, read_meta(store).applied_through, store.installed_through)
+        assert (recovered.compacted_through, recovered.chosen_through) == (4, 10)
+    finally:
+        store.close()
+        log.close()
+        opened.close()
+
+
+def test_what_does_not_fit_changes_nothing(quick_path: Path, backup: Path) -> None:
+    """Another cluster's state, a node that runs, a damaged backup."""
+    with pytest.raises(Refused, match="belongs to"):
+        install_backup(backup, formatted(quick_path / "other_cluster", bytes(16)))
+    directory = logged(quick_path / "n3")
+    life = lived(directory / "state", commands=9)
+    save(life, quick_path / "own.backup")
+    life.store.close()
+    running = open_directory(directory)
+    with pytest.raises(Refused, match="use"):
+        install_backup(backup, directory)
+    running.close()
+    data = bytearray(backup.read_bytes())
+    data[-40] ^= 4
+    backup.write_bytes(data)
+    with pytest.raises(Damaged):
+        install_backup(backup, directory)
+    store = LmdbStateStore.open(directory / "state")
+    assert read_meta(store).applied_through == 10
+    store.close()
+
+
+@pytest.mark.parametrize(("commands", "later_s"), [(1, 3_600), (3, 3_600), (9, 3_600), (3, -3_600), (9, -3_600)])
+def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
+    quick_path: Path, backup: Path, commands: int, later_s: int
+) -> None:
+    """One that was begun anew has the same id; the state of the other would wipe what was acknowledged since."""
+    directory = logged(quick_path / "n3", commands=commands, later_ms=later_s * SECOND_MS)
+    with pytest.raises(Refused, match="another log at slot"):
+        install_backup(backup, directory)
+    assert not (directory / "state").exists()
+
+
+def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None:
+    """No stamp speaks against it; the first command does, which both know."""
+    life = lived(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
+    save(life, quick_path / "other.backup")
+    life.store.close()
+    with pytest.raises(Refused, match="another log at slot"):
+        install_backup(quick_path / "other.backup", logged(quick_path / "n3"))
+
+
+@pytest.mark.parametrize("is_told", [True, False])
+def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
+    quick_path: Path, backup: Path, is_told: bool
+) -> None:
+    """Right after a state came from a peer the log has no slot that could tell. A release before left no word of how
+    the cluster began: then nothing is sure, and nothing is done."""
+    directory = logged(quick_path / "n3", commands=1)
+    life = lived(directory / "state", commands=1, began_later_ms=SECOND_MS)
+    if not is_told:
+        life.store.put_record(GENESIS_KEY, None)
+    life.flush()
+    life.store.close()
+    with log_of(directory) as log:
+        log.install_floor(Slot(2), ALONE)
+    with pytest.raises(Refused, match="another log at slot" if is_told else "Start the node"):
+        install_backup(backup, directory)
+
+
+@pytest.mark.parametrize("is_its_own", [True, False])
+def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
+    quick_path: Path, backup: Path, is_its_own: bool
+) -> None:
+    """Its log begins behind the backup, and says nothing of what was before."""
+    directory = logged(quick_path / "n3")
+    with log_of(directory) as log:
+        log.install_floor(Slot(4), ALONE)
+    with BackupFile(backup) as file:
+        genesis = bytes.fromhex(file.facts.genesis)
+    note_genesis(directory, genesis if is_its_own else genesis[::-1])
+    if is_its_own:
+        assert install_backup(backup, directory).slot == 4
+        return
+    with pytest.raises(Refused, match="another log at slot"):
+        install_backup(backup, directory)
+
+
+def test_a_node_without_a_log_is_told_to_join(quick_path: Path, backup: Path) -> None:
+    """Nothing in there says which of two clusters of one name it belongs to."""
+    with pytest.raises(Refused, match="Start the node"):
+        install_backup(backup, formatted(quick_path / "n3"))
+
+
+def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
+    """The state would take the place of records that nobody else may have."""
+    described = (Member(N3, is_witness=True),)
+    membership = Membership(version=1, voters=(NodeId(1), NodeId(2), N3), described=described)
+    with pytest.raises(Refused, match="is a witness's"):
+        install_backup(backup, logged(quick_path / "n3", membership=membership))
+
+
+def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, backup: Path) -> None:
+    """A lone node would wait for ever for the slots between, and its only state would be gone."""
+    directory = logged(quick_path / "n3")
+    with log_of(directory) as log:
+        log.install_floor(Slot(5), ALONE)
+    with pytest.raises(Refused, match="at slot 5 or later"):
+        install_backup(backup, directory)
+
+
+@pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 300_000])
+def test_a_disk_without_room_is_left_as_it_was(quick_path: Path, backup: Path, left_bytes: int) -> None:
+    """Wherever it ends; no other folder would do, and what a state left behind would take room from the node."""
+    with small_disk(quick_path / "disk", "16m") as disk:
+        directory = logged(disk / "n3")
+        life = lived(directory / "state", commands=9)
+        life.flush()
+        life.store.close()
+        free_bytes = shutil.disk_usage(disk).free
+        (disk / "ballast").write_bytes(bytes(free_bytes - left_bytes))
+        with pytest.raises(Refused, match="make some on that disk"):
+            install_backup(backup, directory)
+        assert sorted(file.name for file in (directory / "state").iterdir()) == ["data.mdb", "lock.mdb"]

@@ -1,0 +1,185 @@
+"""A cluster of real processes is saved under load, lost, and brought back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog import Client, LocalCluster, connect, local_cluster
+from replog.backup.create import take_backup
+from replog.backup.restore import restore_backup
+from replog.errors import ClusterReplaced, OutcomeUnknown, Refused, ReplogError
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
+from replog.paxos.ballot import NodeId
+from replog.ports import free_ports, is_free
+from tests.system.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+
+FOUNDERS = (NodeId(1), NodeId(2), NodeId(3))
+
+
+def three_ports() -> int:
+    """The first of three in a row that are free."""
+    return next(port for port in free_ports(100) if is_free(port + 1) and is_free(port + 2))
+
+
+def restored_folder(backup: Path, folder: Path) -> Path:
+    """Three founders from one backup."""
+    folder.mkdir()
+    cluster = b""
+    for node in FOUNDERS:
+        found = restore_backup(backup, folder / f"n{node}", node=node, founders=FOUNDERS, cluster=cluster)
+        cluster = found.identity.cluster
+    (folder / CLUSTER_ID_FILE).write_text(cluster.hex())
+    return folder
+
+
+async def is_told_everywhere(cluster: LocalCluster, made_at_ms: int) -> bool:
+    return all([(await status_of(cluster, name)).backup_time_ms >= made_at_ms for name in cluster.nodes])
+
+
+async def stay_connected(
+    endpoints: Sequence[str], task_status: trio.TaskStatus[Client] = trio.TASK_STATUS_IGNORED
+) -> None:
+    async with connect(endpoints) as client:
+        task_status.started(client)
+        await trio.sleep_forever()
+
+
+async def counts_of(cluster: LocalCluster, payloads: Iterable[bytes]) -> list[int]:
+    """How often each of them has been run."""
+    async with cluster.client() as client:
+        return [int(found) for found in (await client.query(b" ".join(payloads))).split()]
+
+
+async def is_refused(
+    endpoints: Sequence[str], is_restored: trio.Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """A client that lives through it all."""
+    async with connect(endpoints) as client:
+        await client.submit(b"met")
+        task_status.started()
+        await is_restored.wait()
+        with pytest.raises(ClusterReplaced, match="has taken the place of"):
+            await client.submit(b"late")
+        with pytest.raises(ClusterReplaced, match="connect anew"):
+            await client.query(b"total")
+
+
+async def test_a_cluster_comes_back_from_its_backup(tmp_path: Path, nursery: trio.Nursery) -> None:
+    """All that was acknowledged before the backup was asked for is there once; the old client hears why it is refused;
+    the new cluster can be saved and changed like any other."""
+    port = three_ports()
+    async with local_cluster(state_machine=MACHINE, base_port=port) as cluster:
+        async with load(cluster) as the_load:
+            before = list(the_load.acknowledged)
+            path, facts = await take_backup(cluster.endpoints, tmp_path)
+            await the_load.goes_on()
+        assert facts.is_compared
+        assert await is_told_everywhere(cluster, facts.made_at_ms)
+        await nursery.start(is_refused, cluster.endpoints, is_restored := trio.Event())
+    folder = restored_folder(path, tmp_path / "new")
+    async with local_cluster(state_machine=MACHINE, data_dir=folder, base_port=port) as cluster:
+        is_restored.set()
+        async with load(cluster, name="new") as the_load:
+            await the_load.goes_on()
+            status = await status_of(cluster, "n1")
+            assert status.restored_from is not None
+            assert (status.restored_from.cluster_id, status.restored_from.slot) == (facts.cluster_id, facts.slot)
+            assert status.backup_time_ms == 0
+            _, again = await take_backup(cluster.endpoints, tmp_path / "again")
+            assert again.slot > facts.slot + 10**9
+            await cluster.join()
+        saved = Load(the_load.client)
+        saved.acknowledged = before
+        await check(cluster, saved, the_load)
+
+
+async def test_what_was_under_way_runs_once_or_nobody_knows(tmp_path: Path, nursery: trio.Nursery) -> None:
+    """Every node dies in the middle of the load, and a restored cluster answers at the same addresses: it runs nobody's
+    last command, and whoever hears that his was definitely not done finds that true of the old cluster, too."""
+    port = three_ports()
+    ended: dict[bytes, ReplogError] = {}
+
+    async def submit_until_refused(client: Client, name: str) -> None:
+        for number in count():
+            payload = f"{name}-{number}".encode()
+            try:
+                await client.submit(payload, timeout=DEADLINE_S)
+            except ReplogError as error:
+                ended[payload] = error
+                return
+
+    old = tmp_path / "old"
+    async with local_cluster(state_machine=MACHINE, base_port=port, data_dir=old) as cluster:
+        client = await nursery.start(stay_connected, cluster.endpoints)
+        for number in range(CALLERS):
+            nursery.start_soon(submit_until_refused, client, f"c{number}")
+        await client.submit(b"first")
+        path, _ = await take_backup(cluster.endpoints, tmp_path)
+        for _ in range(50):
+            await client.submit(b"")
+        for name in cluster.nodes:
+            cluster.kill(name)
+    folder = restored_folder(path, tmp_path / "new")
+    async with local_cluster(state_machine=MACHINE, data_dir=folder, base_port=port) as cluster:
+        with trio.fail_after(DEADLINE_S):
+            while len(ended) < CALLERS:  # noqa: ASYNC110 - each caller ends by himself
+                await trio.sleep(0.05)
+        assert set(await counts_of(cluster, ended)) == {0}, "the backup is older than each of them"
+    assert {type(error) for error in ended.values()} <= {OutcomeUnknown, ClusterReplaced}
+    async with local_cluster(state_machine=MACHINE, data_dir=old) as cluster:
+        counts = await counts_of(cluster, ended)
+    for error, found in zip(ended.values(), counts, strict=True):
+        assert found <= isinstance(error, OutcomeUnknown), error
+
+
+async def test_founders_need_the_same_backup(tmp_path: Path) -> None:
+    """Two states in one cluster would contradict each other from its first slot on."""
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        backups = []
+        for payload in (b"first", b"second"):
+            await client.submit(payload)
+            backups.append((await take_backup(cluster.endpoints, tmp_path / payload.decode()))[0])
+    cluster_id = restore_backup(backups[0], tmp_path / "n1", node=NodeId(1), founders=FOUNDERS).identity.cluster
+    with pytest.raises(Refused, match="the same backup"):
+        restore_backup(backups[1], tmp_path / "n2", node=NodeId(2), founders=FOUNDERS, cluster=cluster_id)
+    restore_backup(backups[0], tmp_path / "n2", node=NodeId(2), founders=FOUNDERS, cluster=cluster_id)
+
+
+async def test_whoever_is_left_can_still_be_saved(tmp_path: Path) -> None:
+    """Without a quorum nobody can be compared with, and nobody catches up: the newest state is taken, and says so."""
+    async with local_cluster(state_machine=MACHINE) as cluster:
+        async with cluster.client() as client:
+            slot = (await client.submit(b"saved")).slot
+            await settled(cluster)  # a quorum had the command, n2 perhaps not yet
+        for name in sorted(set(cluster.nodes) - {"n2"}):
+            cluster.kill(name)
+        _, facts = await take_backup(cluster.endpoints, tmp_path, is_compared=False)
+    assert (facts.node, facts.is_compared) == ("n2", False)
+    assert facts.slot >= slot
+
+
+async def test_a_state_is_read_in_its_directory(tmp_path: Path) -> None:
+    """On the node's machine, with all that was acknowledged; nobody else's directory is taken for it, and no copy."""
+    data = tmp_path / "data"
+    async with local_cluster(state_machine=MACHINE, data_dir=data) as cluster, cluster.client() as client:
+        slot = (await client.submit(b"saved")).slot
+        path, facts = await take_backup(cluster.endpoints, tmp_path / "saved", directory=data / "n2")
+        assert (facts.node, facts.is_compared) == ("n2", True)
+        assert facts.slot >= slot
+        restore_backup(path, tmp_path / "n1", node=NodeId(1), founders=FOUNDERS)
+        with pytest.raises(Refused, match="is n2's, not n3's"):
+            await take_backup(cluster.endpoints, tmp_path / "saved", directory=data / "n2", node="n3")
+        with pytest.raises(Refused, match="not a data directory"):
+            await take_backup(cluster.endpoints, tmp_path / "saved", directory=tmp_path)
+        async with local_cluster(state_machine=MACHINE, replicas=1) as other:
+            with pytest.raises(Refused, match="belongs to n2 of the cluster"):
+                await take_backup(other.endpoints, tmp_path / "saved", directory=data / "n2")
+            with pytest.raises(Refused, match="nodes of 2 clusters answer"):
+                await take_backup((*cluster.endpoints, *other.endpoints), tmp_path / "saved")

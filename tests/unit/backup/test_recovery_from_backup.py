@@ -1,0 +1,132 @@
+"""Where no state that is left leads to the logs, a backup does, and what follows on it is not lost."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from replog.apply import replay
+from replog.apply.sessions import SessionOptions
+from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
+from replog.errors import Damaged, Refused
+from replog.paxos.ballot import Slot
+from replog.storage.datadir.genesis import GENESIS_FILE, note_genesis
+from replog.storage.datadir.inspection import read_genesis_of
+from tests.unit.node.machines import Ledger, Older
+
+from .saved import SECOND_MS, lived, save
+from .test_archive_continuity import write_archive
+from .test_install import log_of, logged
+from .test_salvage import FIVE
+
+
+@pytest.fixture
+def left(quick_path: Path) -> Path:
+    """Of five nodes, without a state: slots 7 to 10, and how the log began."""
+    directory = logged(quick_path / "n3", membership=FIVE)
+    note_genesis(directory, read_genesis_of(directory))
+    with log_of(directory) as log:
+        log.install_floor(Slot(6), FIVE)
+    return directory
+
+
+def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
+    """A backup of such a life that stands at ``slot``."""
+    life = lived(path.with_name(f"life of {path.name}"), slot - 1, later_ms)
+    save(life, path)
+    life.store.close()
+    return path
+
+
+@pytest.mark.parametrize(("slot", "through"), [(6, 10), (8, 10), (10, 10), (12, 12)])
+def test_the_logs_follow_on_the_backup(quick_path: Path, left: Path, slot: int, through: int) -> None:
+    """Wherever it stands in them, or beyond."""
+    backup = saved(quick_path / "one.backup", slot)
+    plan = make_plan([left], backup=backup)
+    assert (plan.begins_with, plan.chosen_through, plan.through) == (str(backup), through, through)
+    _, stood, replayed = recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
+    again = verify_recovered(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
+    assert again == (stood, replayed)
+    assert (replayed.commands, replayed.failed) == (through - slot, 0)
+    life = lived(quick_path / "whole", through - 1)
+    assert (stood.applied_through, stood.digest) == (through, life.applier.digest)
+    life.store.close()
+
+
+def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Path, left: Path) -> None:
+    """Called right, a state without what they had acknowledged was taken for the whole one."""
+    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+    life = lived(quick_path / "whole", 7)
+    write_archive(quick_path / "log", life.log, {Slot(8): life.applier.digest.hex()})
+    life.store.close()
+    given = {"sessions": SessionOptions(), "archive": quick_path / "log"}
+    with pytest.raises(Refused, match="behind slot 8 this is another state than the replicas had"):
+        recover(plan, quick_path / "new", make_machine=Older, **given)
+    _, _, replayed = recover(plan, quick_path / "new", make_machine=Ledger, **given)
+    assert (replayed.compared_through, replayed.is_doubtful) == (8, False)
+    with pytest.raises(Refused, match="behind slot 8"):
+        verify_recovered(plan, quick_path / "new", make_machine=Older, **given)
+
+
+def test_the_archive_of_another_cluster_compares_nothing(quick_path: Path, left: Path) -> None:
+    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+    (quick_path / "log").mkdir()
+    with pytest.raises(Refused, match="has nothing of cluster"):
+        recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions(), archive=quick_path / "log")
+
+
+def test_another_python_than_the_backups_is_refused(
+    quick_path: Path, left: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """How deep a command may recurse depends on it."""
+    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+    monkeypatch.setattr(replay, "python_tag", lambda: "cpython-399")
+    with pytest.raises(Refused, match="might lead elsewhere with cpython-399"):
+        recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
+
+
+def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) -> None:
+    """The plan says which one would lead on."""
+    plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
+    assert plan.through == 4
+    assert "Slots 5 to 6 were chosen" in plan.says[-2]
+    assert "Slots 7 to 10 are there, and follow on a backup that stands at slot 6 or later" in plan.says[-1]
+
+
+def test_a_state_that_leads_on_needs_no_backup(quick_path: Path) -> None:
+    """It is what the node had."""
+    directory = logged(quick_path / "n3", membership=FIVE)
+    assert not make_plan([directory], backup=saved(quick_path / "one.backup", 8)).begins_with
+
+
+def test_a_quorum_goes_on_whatever_the_backup(quick_path: Path) -> None:
+    """Alone it would be a new cluster for nothing."""
+    backup = saved(quick_path / "one.backup", 8)
+    with pytest.raises(Refused, match="are a quorum"):
+        make_plan([logged(quick_path / "n3")], backup=backup)
+
+
+@pytest.mark.parametrize("later_s", [3_600, -3_600])
+def test_a_backup_of_another_cluster_is_refused(quick_path: Path, left: Path, later_s: int) -> None:
+    """One that was begun anew under the same name has the same id; a state would be made of the commands of both."""
+    backup = saved(quick_path / "other.backup", 8, later_s * SECOND_MS)
+    with pytest.raises(Refused, match="is of another cluster"):
+        make_plan([left], backup=backup)
+
+
+def test_a_backup_of_which_nothing_is_known_is_refused(quick_path: Path, left: Path) -> None:
+    """A release before noted nothing, and the log begins behind the backup."""
+    (left / GENESIS_FILE).unlink()
+    with pytest.raises(Refused, match="name a later backup"):
+        make_plan([left], backup=saved(quick_path / "one.backup", 6))
+
+
+def test_a_damaged_backup_is_no_beginning(quick_path: Path, left: Path) -> None:
+    """It is said before anybody relies on the plan."""
+    backup = saved(quick_path / "one.backup", 8)
+    data = bytearray(backup.read_bytes())
+    data[-40] ^= 4
+    backup.write_bytes(data)
+    with pytest.raises(Damaged, match="take another backup"):
+        make_plan([left], backup=backup)

@@ -1,0 +1,174 @@
+"""What is left of a cluster is looked at together only if it is of one log."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from crc32c import crc32c
+
+from replog.backup.disaster_recovery import make_plan
+from replog.backup.salvage import survey
+from replog.errors import Refused
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Membership
+from replog.paxos.messages import AcceptedSlot
+from replog.paxos.values import NO_OP, STAMPS_SLOTS, Batch, encode_value
+from replog.storage.datadir.genesis import note_genesis
+from replog.storage.state.interface import MEMBERSHIP_KEY
+
+from .saved import SECOND_MS, lived
+from .test_install import BALLOT, log_of, logged
+
+FIVE = Membership(version=1, voters=tuple(map(NodeId, range(1, 6))))
+PAIR = Membership(version=1, voters=(NodeId(1), NodeId(2)))
+TRIO = Membership(version=2, voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path) -> None:
+    """One that was begun anew has the same id; a state would be made of the commands of both."""
+    short, long = (
+        logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands)
+        for node, commands in ((1, 3), (2, 9))
+    )
+    anew = logged(quick_path / "n3", membership=FIVE, later_ms=SECOND_MS)
+    assert survey([short, long], lambda _text: None).through == 10
+    for other in (short, long):
+        with pytest.raises(Refused, match="two clusters with the same name"):
+            survey([other, anew], lambda _text: None)
+
+
+def test_two_clusters_are_no_quorum(quick_path: Path) -> None:
+    """Whoever started these nodes, as a quorum is told to do, would mix them."""
+    three = Membership(version=1, voters=tuple(map(NodeId, range(1, 4))))
+    both = [
+        logged(quick_path / f"n{node}", membership=three, node=NodeId(node), commands=commands, later_ms=later_ms)
+        for node, commands, later_ms in ((1, 9, 0), (2, 3, SECOND_MS))
+    ]
+    with pytest.raises(Refused, match="two clusters with the same name"):
+        survey(both, lambda _text: None)
+
+
+def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> None:
+    """It is the same in every log, so what stands before it is compared; the beginning of neither is there."""
+    both = []
+    for node, later_ms in ((1, 0), (2, SECOND_MS)):
+        both.append(logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), later_ms=later_ms))
+        with log_of(both[-1]) as log:
+            log.write([LogWrite(None, (AcceptedSlot(Slot(11), BALLOT, crc32c(NO_OP), NO_OP),), Slot(11))])
+            log.install_floor(Slot(5), FIVE)
+    with pytest.raises(Refused, match="differ in slot 10"):
+        survey(both, lambda _text: None)
+
+
+def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -> None:
+    """It never falls, so the shorter log can't be the later one."""
+    long = logged(quick_path / "n1", membership=FIVE, node=NodeId(1), commands=299)
+    with log_of(long) as log:
+        log.install_floor(Slot(20), FIVE)
+    short = logged(quick_path / "n2", membership=FIVE, node=NodeId(2), later_ms=3_600 * SECOND_MS)
+    with pytest.raises(Refused, match="of a later time"):
+        survey([long, short], lambda _text: None)
+
+
+def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> None:
+    """Where the logs have no slot in common, and the longer one is the later one, too."""
+    both = []
+    for node, commands, later_ms in ((1, 3, 0), (2, 30, 3_600 * SECOND_MS)):
+        both.append(
+            logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands, later_ms=later_ms)
+        )
+    life = lived(both[1] / "state", commands=30, began_later_ms=3_600 * SECOND_MS)
+    life.flush()
+    life.store.close()
+    with log_of(both[1]) as log:
+        log.install_floor(Slot(20), FIVE)
+    with pytest.raises(Refused, match="did not begin with the same command"):
+        survey(both, lambda _text: None)
+
+
+def test_logs_whose_beginning_is_gone_are_told_apart(quick_path: Path) -> None:
+    """By what each node has noted beside its log: the shorter one is the older one, so no stamp speaks against it."""
+    both = [
+        logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands, later_ms=later_ms)
+        for node, commands, later_ms in ((1, 3, 0), (2, 30, 3_600 * SECOND_MS))
+    ]
+    for path, genesis in zip(both, (b"one", b"another"), strict=True):
+        with log_of(path) as log:
+            log.install_floor(Slot(2 if genesis == b"one" else 20), FIVE)
+        note_genesis(path, genesis)
+    with pytest.raises(Refused, match="did not begin with the same command"):
+        survey(both, lambda _text: None)
+
+
+def fill(path: Path, *values: bytes) -> None:
+    """Have these chosen behind the ten slots of a log."""
+    records = tuple(AcceptedSlot(Slot(slot), BALLOT, crc32c(value), value) for slot, value in enumerate(values, 11))
+    with log_of(path) as log:
+        log.write([LogWrite(None, records, records[-1].slot)])
+
+
+@pytest.mark.parametrize("left_ms", [0, 1], ids=["barriers", "barriers and what an older ballot left"])
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_an_idle_cluster_is_one(quick_path: Path, left_ms: int, is_compacted: bool) -> None:
+    """Each change of leader leaves a slot without a time. Whoever left out one of two for it would lose commands."""
+    short, long = (logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node)) for node in (1, 2))
+    fill(long, encode_value(Batch(left_ms, [])), *[encode_value(FIVE)] * (STAMPS_SLOTS - 1))
+    if is_compacted:
+        for path in (short, long):
+            with log_of(path) as log:
+                log.install_floor(Slot(5), FIVE)
+    assert survey([short, long], lambda _text: None).judgement.chosen_through == 10 + STAMPS_SLOTS
+
+
+def test_a_log_that_lacks_its_first_slot_is_of_no_other_cluster(quick_path: Path) -> None:
+    """The second command is not the one that the cluster began with."""
+    whole = logged(quick_path / "n1", membership=FIVE, node=NodeId(1))
+    lacking = logged(quick_path / "n2", membership=FIVE, node=NodeId(2), first=2)
+    assert survey([whole, lacking], lambda _text: None).through == 10
+
+
+def test_a_change_that_may_have_been_chosen_is_told(quick_path: Path) -> None:
+    """n1 has accepted that n3 votes, too; whether n2 and n3 have gone on since it can't say."""
+    directory = logged(quick_path / "n1", membership=PAIR, node=NodeId(1))
+    change = encode_value(TRIO)
+    with log_of(directory) as log:
+        log.write([LogWrite(None, (AcceptedSlot(Slot(11), BALLOT, crc32c(change), change),), None)])
+    plan = make_plan([directory])
+    assert (plan.is_complete, plan.through, plan.voters, plan.lost) == (False, 11, ["n1", "n2", "n3"], ["n2", "n3"])
+    assert "changed to version 2" in plan.says[1]
+
+
+def test_a_state_may_know_newer_members_than_its_log(quick_path: Path) -> None:
+    """Until the next start after it came from a backup, or from a peer."""
+    directory = logged(quick_path / "n1", membership=PAIR, node=NodeId(1))
+    life = lived(directory / "state", commands=30)
+    life.store.put_record(MEMBERSHIP_KEY, encode_value(TRIO))
+    life.flush()
+    life.store.close()
+    assert survey([directory], lambda _text: None).membership == TRIO
+
+
+@pytest.mark.parametrize(
+    ("state", "through"), [(None, 0), (4, 4), (10, None)], ids=["no state", "a state below the logs", "a whole state"]
+)
+def test_votes_alone_are_no_cluster(quick_path: Path, state: int | None, through: int | None) -> None:
+    """A quorum is left, and its logs begin behind what nobody has: it would wait for ever."""
+    both = [logged(quick_path / f"n{node}", membership=PAIR, node=NodeId(node)) for node in (1, 2)]
+    for path in both:
+        with log_of(path) as log:
+            log.install_floor(Slot(6), PAIR)
+    if state is not None:
+        life = lived(both[0] / "state", commands=state - 1)
+        life.flush()
+        life.store.close()
+    if through is None:
+        with pytest.raises(Refused, match="are a quorum of 2 voters: nothing is lost"):
+            make_plan(both)
+        return
+    plan = make_plan(both)
+    assert (plan.is_complete, plan.through, plan.lost) == (False, through, [])
+    assert f"Slots {through + 1} to 6 were chosen" in plan.says[-2]
+    assert "newest backup" in plan.says[-2]
+    assert "Slots 7 to 10 are there, and follow on a backup that stands at slot 6 or later" in plan.says[-1]

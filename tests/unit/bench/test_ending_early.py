@@ -1,0 +1,171 @@
+"""What ends a run early costs the window that it strikes, and none that was finished."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from bench.cluster_pool import Setup
+from bench.errors import BenchError, ChildFailed
+from bench.load.latencies import Latencies
+from bench.load.measurement import Measurement
+from bench.load.plan import LoadPlan
+from bench.load.window import During
+from bench.load_runner import measure_and_show
+from bench.partial_results import INTERRUPTED, exit_code, keep_found
+from bench.report.tables import print_facts
+from bench.rounds import Cell
+from bench.run_options import RunOptions
+from bench.scenarios.endurance import Endurance
+from bench.scenarios.membership_change import rate
+from bench.systems import Cluster, Host, System
+
+ROOT = Path(__file__).parents[3]
+
+
+def measurement(plan: LoadPlan) -> Measurement:
+    """Of a second."""
+    return Measurement(
+        system="fake", plan=plan, operations=10, errors=0, seconds=1.0, latencies=Latencies.of_pairs([(100, 10)]),
+        server_cpu_s={}, client_cpu_s=0.0, longest_gap_ms=0.0, longest_gap_from_s=0.0,
+    )  # fmt: skip
+
+
+class Windows(Cluster):
+    """So many windows are measured, and in the next one somebody presses Ctrl-C."""
+
+    def __init__(self, count: int) -> None:
+        self._left = count
+
+    @property
+    def servers(self) -> Mapping[str, int]:
+        return {}
+
+    async def leader(self, *, without: str = "") -> str:
+        return "n1"
+
+    async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
+        if not self._left:
+            raise KeyboardInterrupt
+        self._left -= 1
+        return measurement(plan)
+
+
+class Fake(System):
+    """One that needs no process."""
+
+    name = "fake"
+    durability = asked = "none"
+    settles_s = 0.0
+
+    def __init__(self, windows: int) -> None:
+        self._windows = windows
+
+    def missing(self) -> str | None:
+        return None
+
+    def version(self) -> str:
+        return "0"
+
+    @asynccontextmanager
+    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[Cluster]:
+        yield Windows(self._windows)
+
+
+def measure(windows: int, folder: Path) -> int:
+    """Two loads in two rounds."""
+    setup = Setup(Fake(windows))
+    cells = [Cell(setup=setup, plan=LoadPlan(), label=label) for label in ("first", "second")]
+    options = RunOptions(rounds=2, results=folder, data=folder, as_json=True)
+    return measure_and_show("reads", cells, options, columns=[])
+
+
+def test_the_windows_that_are_finished_are_shown_and_written(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The exit code is that of an interrupt, and the file says why it has less."""
+    assert measure(3, tmp_path) == 130
+    said = capsys.readouterr()
+    rows = [json.loads(line) for line in said.out.splitlines()]
+    assert [(row["label"], row["rounds"]) for row in rows] == [("first", 2), ("second", 1)]
+    assert INTERRUPTED in said.err
+    (path,) = tmp_path.glob("*-reads.json")
+    assert json.loads(path.read_text())["failures"] == [INTERRUPTED]
+
+
+def test_where_nothing_is_finished_nothing_is_written(tmp_path: Path) -> None:
+    """The command ends as any other does."""
+    with pytest.raises(KeyboardInterrupt):
+        measure(0, tmp_path)
+    assert not list(tmp_path.iterdir())
+
+
+def test_an_interrupt_is_known_by_what_it_broke() -> None:
+    """A write that it strikes is told as one that failed; another failure stays what it is."""
+    failures: list[str] = []
+    with keep_found([1], failures):
+        try:
+            raise KeyboardInterrupt
+        except KeyboardInterrupt as error:
+            raise OSError("a write failed") from error
+    assert exit_code(failures) == 130
+    with pytest.raises(OSError, match="failed"), keep_found([1], failures):
+        raise OSError("a write failed")
+
+
+def test_an_error_costs_nothing_that_was_found_before() -> None:
+    """It is told with its reason, and is the command's only if there is nothing to show."""
+    failures: list[str] = []
+    with keep_found([1], failures):
+        raise ChildFailed("no replica leads")
+    assert "no replica leads" in failures[0]
+    assert exit_code(failures) == 3
+    with pytest.raises(ChildFailed), keep_found([], failures):
+        raise ChildFailed("no replica leads")
+
+
+def test_a_window_that_closed_too_early_gives_no_rate() -> None:
+    """It would be 0, as if nobody had been answered."""
+    measured = measurement(LoadPlan())
+    assert rate(measured, 0.0, 1.0) == 0.0
+    with pytest.raises(BenchError, match="give more --seconds"):
+        rate(measured, 0.5, 1.5)
+
+
+def test_a_figure_that_is_none_is_a_dash(capsys: pytest.CaptureFixture[str]) -> None:
+    """A percentile of nothing, say."""
+    print_facts([{"p50_ms": float("nan"), "p99_ms": 1.25}], is_json=False)
+    assert capsys.readouterr().out.split()[-2:] == ["-", "1.25"]
+
+
+def test_the_long_run_ends_with_its_last_interval() -> None:
+    """Its rate is that of the time it had, and what was not looked at is not called right."""
+    run = Endurance(plan=LoadPlan(seconds=3600.0), replicas=3, kill_every_s=0)
+    sums = {"answered_sum": 500, "unknown": 0, "lost": 0, "doubled": 0}
+    run.intervals.append({"at_s": 5.0, "failed": 0, "longest_gap_ms": 1.0, **sums})
+    run.end_early()
+    assert run.summary()["ops_per_s"] == 100.0
+    assert run.summary()["unread"] is None
+    assert not run.is_right
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("command", ["codec --commands 1 --seconds 0.05", "fairness --rounds 1 --seconds 0.3"])
+def test_a_run_that_is_told_to_end_leaves_its_result_and_no_folder(tmp_path: Path, command: str) -> None:
+    """By ``kill`` or ``timeout``: the clusters' data may be gigabytes."""
+    data, results = tmp_path / "data", tmp_path / "results"
+    data.mkdir()
+    words = [*command.split(), "--data", str(data), "--results", str(results)]
+    with subprocess.Popen([sys.executable, "-m", "bench", *words], cwd=ROOT, stderr=subprocess.PIPE) as run:
+        assert run.stderr is not None
+        assert any(b" 2/" in line for line in run.stderr)
+        run.terminate()
+    assert run.returncode == 130
+    assert not list(data.iterdir())
+    assert len(list(results.iterdir())) == 1

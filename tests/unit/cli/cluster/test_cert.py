@@ -1,0 +1,180 @@
+"""``replog cert``: the way a person goes, and what he is told when something is wrong."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from replog.net.tls.credentials import Credentials, TlsOptions
+from tests.certificates import DAY, forge
+from tests.unit.cli.conftest import Replog
+
+
+@pytest.fixture
+def certs(tmp_path: Path, replog: Replog) -> Path:
+    """An authority with two nodes and a client."""
+    folder = tmp_path / "certs"
+    assert replog("cert", "ca", folder, "--cluster", "shop prod").code == 0
+    assert replog("cert", "node", folder, "n1", "n2").code == 0
+    assert replog("cert", "client", folder, "ops").code == 0
+    return folder
+
+
+def test_three_commands_are_enough(certs: Path, replog: Replog) -> None:
+    """What they make is sound, named, and readable by its owner alone."""
+    done = replog("cert", "check", certs, "--json")
+    assert done.code == 0
+    rows = done.fields["certificates"]
+    assert [(row["name"], row["role"]) for row in rows] == [("n1", "node"), ("n2", "node"), ("ops", "client")]
+    assert {row["cluster"] for row in rows} == {"shop prod"}
+    assert not [path for path in certs.rglob("*") if path.stat().st_mode & 0o077]
+    assert str(Credentials(TlsOptions.in_folder(certs / "n1")).own) == "node/n1 of shop prod"
+    assert "n1" in replog("cert", "list", certs / "n1").out
+
+
+def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Replog) -> None:
+    """In steps none of which locks anybody out, whatever is forgotten."""
+    before = (certs / "n1/ca.crt").read_bytes()
+    assert replog("cert", "ca", certs, "--replace").code == 0
+    assert (certs / "n1/ca.crt").read_bytes().endswith(before)
+    assert replog("cert", "ca", certs, "--replace").code == 4
+    assert replog("cert", "check", certs).code == 0
+    assert replog("cert", "renew", certs, "n1").code == 0
+    done = replog("cert", "ca", certs, "--retire")
+    assert done.code == 4
+    assert "everybody would refuse n2, ops" in done.err
+    assert replog("cert", "renew", certs).code == 0
+    assert replog("cert", "ca", certs, "--retire").code == 0
+    assert before not in (certs / "n2/ca.crt").read_bytes()
+    assert replog("cert", "check", certs).code == 0
+
+
+def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
+    """By whoever signs with it, and by whoever shows what it has signed: the earlier end counts."""
+    certs = tmp_path / "certs"
+    assert replog("cert", "ca", certs, "--cluster", "shop", "--days", "5").code == 0
+    done = replog("cert", "node", certs, "n1")
+    assert "the authority ends in 4 days, and these with it" in done.err
+    (row,) = replog("cert", "list", certs, "--json").fields["certificates"]
+    assert row["days_left"] == 4
+    late = forge(certs, "late", "replog://shop/node/n2", valid_until=300 * DAY)
+    credentials = Credentials(TlsOptions.in_folder(late))
+    assert (credentials.valid_until - datetime.now(UTC)).days == 4
+    assert (credentials.own.valid_until - datetime.now(UTC)).days > 200
+
+
+def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
+    """A key for everybody, an authority that is not believed, an end that is near."""
+    (certs / "n1/tls.key").chmod(0o644)
+    other = certs.parent / "other"
+    replog("cert", "ca", other, "--cluster", "shop prod")
+    (certs / "n2/ca.crt").write_bytes((other / "ca.crt").read_bytes())
+    replog("cert", "client", certs, "late", "--days", "3")
+    done = replog("cert", "check", certs, "--json")
+    assert done.code == 2
+    problems = {row["name"]: row["problem"] for row in done.fields["certificates"]}
+    assert "others may read the private key" in problems["n1"]
+    assert "authority (CA) is not in the `ca` file" in problems["n2"]
+    assert (problems["late"], problems["ops"]) == ("2 days left", "")
+
+
+def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replog: Replog) -> None:
+    """Whoever has it is everybody: it is told like any other key."""
+    (certs / "ca.key").chmod(0o640)
+    for words in (("node", certs, "n3"), ("renew", certs), ("ca", certs, "--replace")):
+        done = replog("cert", *words)
+        assert (done.code, f"others may read the private key {certs / 'ca.key'}" in done.err) == (2, True)
+    assert not (certs / "n3").exists()
+    done = replog("cert", "check", certs, "--json")
+    assert (done.code, "chmod 600" in done.fields["problems"][0]) == (2, True)
+
+
+def test_a_lost_key_is_no_reason_to_begin_anew(certs: Path, replog: Replog) -> None:
+    """The certificates that there are would be worth nothing: it has to come back from a copy."""
+    kept = (certs / "ca.crt").read_bytes()
+    (certs / "ca.key").unlink()
+    done = replog("cert", "node", certs, "n3")
+    assert (done.code, "restore ca.key" in done.err) == (2, True)
+    assert replog("cert", "ca", certs, "--cluster", "shop prod").code == 4
+    assert (certs / "ca.crt").read_bytes() == kept
+
+
+def test_an_authority_takes_no_folder_of_others(replog: Replog, tmp_path: Path) -> None:
+    """It is closed to everybody but its owner: `/` or `/tmp` would be, too. One that was interrupted goes on."""
+    tmp_path.chmod(0o755)
+    (tmp_path / "photos").mkdir()
+    done = replog("cert", "ca", tmp_path, "--cluster", "shop")
+    assert (done.code, "is not empty (it has photos)" in done.err) == (4, True)
+    assert (tmp_path.stat().st_mode & 0o777, len(list(tmp_path.iterdir()))) == (0o755, 1)
+    (tmp_path / "photos/ca.crt").touch()
+    assert replog("cert", "ca", tmp_path / "photos", "--cluster", "shop").code == 0
+
+
+def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> None:
+    """Whoever looks at all of them is told so."""
+    (certs / "ops/tls.crt").write_text("junk")
+    done = replog("cert", "check", certs)
+    assert (done.code, "ops/tls.crt" in done.err, "next:  make it anew" in done.err) == (2, True, True)
+    assert replog("cert", "client", certs, "ops").code == 0
+    assert replog("cert", "check", certs).code == 0
+
+
+@pytest.mark.parametrize(
+    ("words", "sentence"),
+    [
+        (("node", "certs", "ops"), "is no node"),
+        (("client", "certs", "n7"), "is no name for a client"),
+        (("client", "certs", "../x"), "is no name"),
+        (("client", "certs"), "name somebody"),
+        (("renew", "certs", "nobody"), "no such certificate"),
+        (("ca", "certs"), "say one of --cluster"),
+        (("node", "elsewhere", "n1"), "holds no authority"),
+        (("node", "certs", "n1", "--days", "0"), "--days 0"),
+        (("node", "certs", "n99999999999"), "is no node"),
+        (("node", "certs", f"n{'9' * 5000}"), "is no node"),
+        (("list", "elsewhere"), "has no certificates"),
+        (("check", "elsewhere"), "has no certificates"),
+        (("renew", "elsewhere"), "has no certificates"),
+    ],
+)
+def test_what_cannot_be_meant_is_said(certs: Path, replog: Replog, words: tuple[str, ...], sentence: str) -> None:
+    """Before anything is written."""
+    command, folder, *names = words
+    done = replog("cert", command, certs.parent / folder, *names)
+    assert done.code == 2
+    assert sentence in done.err
+
+
+def test_without_the_library_it_says_how_to_install_it(
+    certs: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nodes run without it, and what there is can be checked."""
+    monkeypatch.delitem(sys.modules, "replog.pki.ca")
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    done = replog("cert", "node", certs, "n3")
+    assert (done.code, "pip install 'replog[tls]'" in done.err) == (2, True)
+    assert replog("cert", "check", certs).code == 0
+
+
+def test_what_is_to_be_copied_works_where_a_folder_has_a_space(replog: Replog, tmp_path: Path) -> None:
+    """Each command names the next, and the last one what to export."""
+    done = replog("cert", "ca", tmp_path / "my certs", "--cluster", "shop")
+    words = shlex.split(done.err.partition("next:")[2])
+    assert (words[:3], words[4:]) == (["replog", "cert", "node"], ["n1", "n2", "n3"])
+    assert replog(*words[1:]).code == 0
+    done = replog("cert", "client", tmp_path / "my certs", "ann")
+    assert shlex.split(done.err.partition("next:")[2])[:2] == ["export", f"REPLOG_TLS={tmp_path / 'my certs' / 'ann'}"]
+
+
+def test_a_check_of_certificates_asks_no_cluster_by_itself(
+    replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Who has a cluster in his environment, which may be down, checks his files all the same."""
+    assert replog("cert", "ca", tmp_path, "--cluster", "shop").code == replog("cert", "node", tmp_path, "n1").code == 0
+    monkeypatch.setenv("REPLOG_ENDPOINTS", "127.0.0.1:9")
+    assert replog("cert", "check", tmp_path).code == 0
+    assert replog("cert", "check", tmp_path, "--endpoints", "127.0.0.1:9").code == 2

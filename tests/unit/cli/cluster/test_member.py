@@ -1,0 +1,146 @@
+"""What ``replog member`` refuses before it asks anybody for a change."""
+
+from __future__ import annotations
+
+import json
+from typing import cast
+
+import attrs
+import pytest
+import trio
+
+from replog.cli.cluster.join import _resumable
+from replog.cli.cluster.member import print_change
+from replog.cli.support.catch_up_wait import Deadline, ask_members
+from replog.client import Client, Members
+from replog.errors import ConfigError, Refused, Unavailable
+from replog.joining.membership_changes import Change, adding, check_vacant, moving, replacing
+from tests.unit.cli.conftest import Replog
+from tests.unit.cli.fake_nodes import fake_cluster
+
+MEMBERS = Members(version=3, voters=("n1",), learners=("n2",), addresses={"n1": "a:1", "n2": "b:1"}, next_node="n3")
+
+
+class Leaderless:
+    """A cluster without a quorum, until it has one."""
+
+    def __init__(self, until_s: float) -> None:
+        self.until_s = until_s
+
+    async def members(self, *, timeout: float) -> Members:  # noqa: ASYNC109 - as in Client
+        if trio.current_time() < self.until_s:
+            await trio.sleep(timeout)
+            raise Unavailable("nobody leads.")
+        return MEMBERS
+
+
+async def test_a_command_waits_for_a_leader_until_its_deadline(
+    autojump_clock: trio.abc.Clock, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As long as its --timeout says, however long one question may take; it says what it waits for."""
+    began_s = trio.current_time()
+    client = cast(Client, Leaderless(until_s=began_s + 40.0))
+    with pytest.raises(Unavailable):
+        await ask_members(client, Deadline.in_seconds(25.0))
+    assert trio.current_time() - began_s == pytest.approx(25.0, abs=1.0)
+    assert "waiting for a leader: nobody leads" in capsys.readouterr().err
+    assert await ask_members(client, Deadline.in_seconds(25.0)) == MEMBERS
+
+
+def test_a_member_is_not_moved_by_adding_it() -> None:
+    """Who mistypes a name would take the way to a voter from all others; given again as it was, it is done already."""
+    for node in ("n1", "n2"):
+        with pytest.raises(ConfigError, match=f"set-address {node}=c:1"):
+            adding(node, "c:1")(MEMBERS)
+        assert adding(node, MEMBERS.addresses[node])(MEMBERS).voters == ("n1",)
+    assert adding("", "b:1")(MEMBERS).addresses == {"n2": "b:1"}
+    assert adding("", "c:1")(MEMBERS).addresses == {"n3": "c:1"}
+
+
+@pytest.mark.parametrize(("address", "is_wipeable"), [("c:1", True), ("b:1", False)])
+def test_nobody_wipes_what_another_member_has(
+    address: str, is_wipeable: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """By `replog rejoin` n3 has the directory of n2, which leaves when n3 votes."""
+    before = attrs.evolve(
+        MEMBERS, voters=("n1", "n2"), learners=("n3",), addresses={**MEMBERS.addresses, "n3": address}
+    )
+    after = attrs.evolve(before, voters=("n1", "n3"), learners=(), addresses={"n1": "a:1", "n3": address})
+    print_change(Change(before, after, replacing("n2", "n3")(before)))
+    assert ("n2 may be stopped and wiped." in capsys.readouterr().out) is is_wipeable
+
+
+def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
+    """It would be one voter more, and a larger quorum; who has taken it already is given the same answer again."""
+    members = attrs.evolve(MEMBERS, next_node="n4")
+    with pytest.raises(ConfigError, match="n3 is no member any more, so n2 can't take its place"):
+        replacing("n3", "n2")(members)
+    voting = attrs.evolve(members, voters=("n1", "n2"), learners=())
+    assert replacing("n3", "n2")(voting).is_so(voting)
+
+
+async def test_nobody_is_put_where_another_member_answers() -> None:
+    """By whatever name of its host: those who dial the newcomer would find the other one."""
+    with fake_cluster(3) as nodes:
+        n2, n3 = (node.address.replace("127.0.0.1", "localhost") for node in nodes[1:])
+        with pytest.raises(Refused, match=f"n2 answers at {n2}, so n4 can't be there"):
+            await check_vacant("n4", n2, MEMBERS)
+        await check_vacant("n2", n2, MEMBERS)
+        await check_vacant("n4", n3, MEMBERS)  # it was removed, and is about to end
+    await check_vacant("n4", n2, MEMBERS)
+
+
+def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
+    """The moved node's own configuration says it already, and it may be the one that is asked."""
+    assert not moving({"n1": "a:1"})(MEMBERS).is_so(MEMBERS)
+    told = attrs.evolve(MEMBERS, addressed=("n1",))
+    assert moving({"n1": "a:1"})(told).is_so(told)
+    assert not moving({"n1": "c:1"})(told).is_so(told)
+
+
+@pytest.mark.parametrize("version", [0, -1])
+def test_a_version_that_never_was_is_refused(replog: Replog, version: int) -> None:
+    """0 is what a script has that could not read the version: it must not mean any."""
+    done = replog("member", "remove", "n1", f"--if-version={version}", "--endpoints", "127.0.0.1:9")
+    assert (done.code, "versions count from 1" in done.err) == (2, True)
+
+
+def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str]) -> None:
+    """The version that would be, and the one that there is."""
+    change = Change(before=MEMBERS, after=MEMBERS, planned=adding("", "c:1")(MEMBERS))
+    print_change(change, is_dry_run=True)
+    assert "would be version 4" in capsys.readouterr().out
+    print_change(change, is_dry_run=True, is_json=True)
+    fields = json.loads(capsys.readouterr().out)
+    assert (fields["version"], fields["version_before"], fields["learners"]) == (4, 3, ["n2", "n3"])
+
+
+def test_the_list_says_the_same_to_programs(replog: Replog) -> None:
+    """Who is how far, and who is gone."""
+    with fake_cluster(3) as nodes:
+        fields = replog("member", "list", "--json", "--endpoints", nodes[0].address).fields
+    assert fields["nodes"]["n2"] == {"role": "follower", "state": "ok", "lag_slots": 0}
+    assert (fields["removed"], fields["may_wipe_removed"]) == ([], False)
+
+
+def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
+    """A mistyped one would take the whole time."""
+    with fake_cluster(3) as nodes:
+        done = replog("member", "wait", "n33", "--endpoints", nodes[0].address)
+    assert (done.code, "n33 is no member" in done.err) == (4, True)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("nursery", [KeyboardInterrupt()])])
+def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, capsys: pytest.CaptureFixture[str]) -> None:
+    """Inside a nursery it is wrapped."""
+    with pytest.raises(type(error)), _resumable():
+        raise error
+    assert "the same command goes on" in capsys.readouterr().err
+
+
+def test_a_node_that_finds_no_quorum_to_rejoin_is_told_what_else_there_is(replog: Replog) -> None:
+    """The others may have lost their votes with it."""
+    done = replog("rejoin", "n1", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
+    assert done.code == 3
+    assert "takes a quorum of the other nodes" in done.err
+    assert "`replog recover survey`" in done.err

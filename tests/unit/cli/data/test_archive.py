@@ -1,0 +1,52 @@
+"""``replog archive`` where it can't work: said at once, and not when the first segment is due."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from replog.backup.segment_file import SegmentWriter
+from replog.cli.data.archive import _tell
+from replog.paxos.ballot import Slot
+from replog.storage.datadir.layout import DirectoryLock
+from tests.unit.cli.conftest import Replog
+
+NOBODY = ("--endpoints", "127.0.0.1:9")
+
+
+@pytest.mark.parametrize("command", ["'", " ", "/nowhere/carry {}", "no-such-program"])
+def test_a_command_that_is_none_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
+    """Before anybody relies on it."""
+    done = replog("archive", tmp_path, "--command", command, *NOBODY)
+    assert (done.code, "error: the command" in done.err) == (2, True)
+
+
+def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
+    """Two would write into one segment."""
+    lock = DirectoryLock(tmp_path)
+    done = replog("archive", tmp_path, *NOBODY)
+    lock.release()
+    assert (done.code, "is held by" in done.err) == (4, True)
+    assert replog("archive", tmp_path, *NOBODY).code == 3
+
+
+def test_a_folder_without_an_archive_is_not_intact(replog: Replog, tmp_path: Path) -> None:
+    """Whoever checks the wrong folder each night must hear of it."""
+    done = replog("archive", tmp_path, "--check")
+    assert (done.code, "name the folder of an archive" in done.err) == (4, True)
+
+
+def test_it_goes_on_where_nobody_hears_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A full disk under its output, or a reader that went away, is a remark, and one is enough."""
+    writer = SegmentWriter(tmp_path, "", None)
+    writer.add(Slot(1), b"")
+    segment = writer.finish()
+    with Path("/dev/full").open("w", encoding="utf-8") as full:
+        monkeypatch.setattr("sys.stdout", full)
+        for is_json in (False, True):
+            _tell(segment, is_json=is_json)
+        monkeypatch.undo()
+    assert capsys.readouterr().err.count("stdout takes no answer") == 1

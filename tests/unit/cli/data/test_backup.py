@@ -1,0 +1,120 @@
+"""``replog backup`` and ``replog restore`` on backups that are there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from replog.backup.retention import place_of
+from replog.storage.datadir.layout import read_identity
+from tests.system.faults.directories import quick_path
+from tests.unit.backup.saved import MADE_AT_MS, lived, save
+from tests.unit.cli.conftest import Replog
+
+__all__ = ["quick_path"]
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def backup(quick_path: Path) -> Path:
+    path = quick_path / "one.backup"
+    life = lived(quick_path / "state")
+    save(life, path)
+    life.store.close()
+    return path
+
+
+def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
+    """For people and for programs; what is no backup is refused."""
+    done = replog("backup", "inspect", backup)
+    assert done.code == 0
+    assert "slot 4, log time 2023-11-14 22:13:23 UTC" in done.out
+    fields = replog("backup", "inspect", backup, "--json").fields
+    assert (fields["slot"], fields["node"], fields["is_compared"]) == (4, "n2", True)
+    done = replog("backup", "inspect", __file__)
+    assert (done.code, "is no backup" in done.err) == (4, True)
+    done = replog("restore", backup.parent, backup.parent / "new")
+    assert (done.code, f"error: {backup.parent}: Is a directory" in done.err) == (2, True)
+
+
+def test_verify_restores_and_names_damage(replog: Replog, backup: Path) -> None:
+    """Into a folder that is gone afterwards; the state machine has its say."""
+    done = replog("backup", "verify", backup, "--state-machine", "tests.unit.node.machines:Ledger")
+    assert (done.code, done.out.splitlines()[-1]) == (0, "intact")
+    data = bytearray(backup.read_bytes())
+    data[-40] ^= 4
+    backup.write_bytes(data)
+    done = replog("backup", "verify", backup)
+    assert (done.code, "from byte" in done.out) == (5, True)
+    fields = replog("backup", "verify", backup, "--json").fields
+    assert not fields["is_intact"]
+    assert str(backup) in fields["problem"]
+
+
+def test_prune_keeps_what_is_asked(replog: Replog, backup: Path, quick_path: Path) -> None:
+    """A dry run deletes nothing; the newest is what `verify` takes of a folder."""
+    shelf = quick_path / "shelf"
+    shelf.mkdir()
+    for days in range(10):
+        place_of(shelf, MADE_AT_MS - days * DAY_MS, 4).write_bytes(backup.read_bytes())
+    assert replog("backup", "prune", shelf, "--keep", "3d", "--dry-run", "--json").fields["kept"] == 3
+    assert len(list(shelf.iterdir())) == 10
+    assert "3 of 10 backups stay" in replog("backup", "prune", shelf, "--keep", "3d").out
+    assert len(list(shelf.iterdir())) == 3
+    assert len(replog("backup", "inspect", shelf, "--json").fields["backups"]) == 3
+    assert replog("backup", "verify", shelf).code == 0
+    assert replog("backup", "prune", shelf, "--keep", "all").code == 2
+    done = replog("backup", "prune", quick_path / "state", "--keep", "3d")  # or the right one fills its disk
+    assert (done.code, "has no backups" in done.err) == (4, True)
+
+
+def test_restore_says_what_to_run_elsewhere(replog: Replog, backup: Path, quick_path: Path) -> None:
+    """The line that it prints for the second machine works as it stands; the same directory is not taken twice."""
+    done = replog("restore", backup, quick_path / "n1")
+    assert done.code == 0
+    line = next(line for line in done.err.splitlines() if "machine of n2" in line)
+    words = line.split(": ")[-1].split()
+    assert words[:2] == ["replog", "restore"]
+    words[3] = str(quick_path / "n2")
+    assert replog(*words[1:]).code == 0
+    first, second = (read_identity(quick_path / name) for name in ("n1", "n2"))
+    assert first is not None
+    assert second is not None
+    assert first.cluster == second.cluster
+    assert first.membership == second.membership
+    done = replog("restore", backup, quick_path / "n1")
+    assert (done.code, "already formatted" in done.err) == (4, True)
+
+
+def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, quick_path: Path) -> None:
+    """No node starts from half of one, and the same command begins anew over it."""
+    directory = quick_path / "n1"
+    (directory / "state").mkdir(parents=True)
+    (directory / "founding").touch()
+    (directory / "state" / "data.mdb").write_bytes(b"half")
+    done = replog("inspect", directory)
+    assert (done.code, "give the command that restored it again" in done.err) == (4, True)
+    words = ["restore", backup, directory, "--member", "n1=127.0.0.1:7101", "--json"]
+    assert replog(*words).fields["slot"] == 4
+    assert sorted(path.name for path in directory.iterdir()) == ["identity", "log", "origin", "state"]
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [
+        (["--node", "n7"], "not among the members"),
+        (["--cluster", "abc"], "32 hexadecimal digits"),
+        (["--slot", "9"], "--archive"),
+        (["--archive", "."], "--state-machine"),
+        (["--time", "soon", "--archive", ".", "--state-machine", "tests.unit.node.machines:Ledger"], "is no time"),
+    ],
+)
+def test_what_does_not_fit_together_is_refused(
+    replog: Replog, backup: Path, quick_path: Path, words: list[str], says: str
+) -> None:
+    """Before anything is written."""
+    done = replog("restore", backup, quick_path / "n1", *words)
+    assert (done.code, says in done.err) == (2, True), done.err
+    assert not (quick_path / "n1").exists()

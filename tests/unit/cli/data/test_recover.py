@@ -1,0 +1,34 @@
+"""``replog recover`` on what is left of a cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.system.faults.directories import quick_path
+from tests.unit.backup.test_recovery_from_backup import left, saved
+from tests.unit.cli.conftest import Replog
+
+__all__ = ["left", "quick_path"]
+
+
+@pytest.mark.parametrize(("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("Older", 4, "right, if these")])
+def test_commands_that_fail_are_told(
+    replog: Replog, quick_path: Path, left: Path, machine: str, failed: int, verdict: str
+) -> None:
+    """A configuration may name an older state machine: without what that refuses the state was called right."""
+    plan, new, config = quick_path / "plan.json", quick_path / "new", quick_path / "replica.toml"
+    config.write_text(
+        f'data_dir = "{left}"\nstate_machine = "tests.unit.node.machines:{machine}"\n[members]\nn3 = "[::1]:7101"\n'
+    )
+    backup = saved(quick_path / "one.backup", 6)
+    assert replog("recover", "survey", left, "--backup", backup, "--plan", plan).code == 0
+    for word in ("apply", "verify"):
+        done = replog("recover", word, plan, new, "--config", config)
+        assert done.code == 0, done.err
+        assert f"{failed} of 4 commands failed in the state machine" in done.out
+        assert ("another version of it" in done.err) == bool(failed)
+    assert done.out.splitlines()[-1].startswith(verdict)
+    fields = replog("recover", "verify", plan, new, "--config", config, "--json").fields
+    assert (fields["replayed"]["commands"], fields["replayed"]["failed"]) == (4, failed)

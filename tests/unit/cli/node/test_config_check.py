@@ -1,0 +1,326 @@
+"""``replog config check``: the effective settings, their origins, and what is only suspicious."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import shutil
+import socket
+import threading
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from replog.node.interface.authorization import USUAL_RULES
+from replog.paxos.ballot import NodeId
+from replog.paxos.effects import LogWrite
+from replog.paxos.membership import Member, Membership
+from replog.storage.datadir.layout import format_directory, open_directory
+from tests.unit.backup.saved import lived
+from tests.unit.cli.conftest import Replog
+
+CLUSTER = "e4" * 16
+MEMBERS = {"n1": "10.0.0.1:7101", "n2": "10.0.0.2:7101", "n3": "10.0.0.3:7101"}
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "replica.toml"
+
+
+def write(file: Path, *lines: str, members: dict[str, str] = MEMBERS, machine: str = "shop_sm:Shop") -> None:
+    top = [f'data_dir = "{file.parent / "data"}"', f'state_machine = "{machine}"', "insecure = true"]
+    table = ["[members]", *(f'{node} = "{address}"' for node, address in members.items())]
+    file.write_text("\n".join([*top, *table, *lines, ""]))
+
+
+def format_for(replog: Replog, file: Path, *nodes: str) -> None:
+    words = [word for node in nodes for word in ("--member", f"{node}={MEMBERS[node]}")]
+    assert replog("init", file.parent / "data", "--node", nodes[0], "--cluster", CLUSTER, *words).code == 0
+
+
+def warnings(replog: Replog, file: Path) -> list[str]:
+    found: list[str] = replog("config", "check", file, "--json").fields["warnings"]
+    return found
+
+
+def problems(replog: Replog, file: Path) -> list[str]:
+    """What would keep a node from starting; the exit code says that there is something."""
+    done = replog("config", "check", file, "--json")
+    found: list[str] = done.fields["problems"]
+    assert done.code == replog("config", "check", file).code == (2 if found else 0)
+    return found
+
+
+def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
+    """Formatted, all members named, a state machine that loads: nothing to say beside the settings."""
+    write(file)
+    format_for(replog, file, "n1", "n2", "n3")
+    done = replog("config", "check", file)
+    assert (done.code, done.err) == (0, "")
+    assert "n1=10.0.0.1:7101, n2=10.0.0.2:7101" in done.out
+
+
+def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """File, variable or default: a person sees why a value is what it is."""
+    write(file, "[paxos]", "window_slots = 32")
+    monkeypatch.setenv("REPLOG_NODE_APPLY_SLOTS_MAX", "9")
+    settings = replog("config", "check", file, "--json").fields["settings"]
+    assert settings["paxos.window_slots"] == {"value": 32, "origin": str(file)}
+    assert settings["node.apply_slots_max"] == {"value": 9, "origin": "REPLOG_NODE_APPLY_SLOTS_MAX"}
+    assert settings["paxos.election_rounds"] == {"value": 3, "origin": "default"}
+    assert settings["members"]["value"] == MEMBERS
+    rows = [line.split() for line in replog("config", "check", file).out.splitlines()]
+    assert ["node.apply_slots_max", "9", "REPLOG_NODE_APPLY_SLOTS_MAX"] in rows
+
+
+def test_a_file_that_can_be_read_once_is_enough(replog: Replog, file: Path) -> None:
+    """As `config check <(sops -d replica.toml)` has it: values and origins are of one reading."""
+    write(file)
+    pipe = file.with_name("pipe")
+    os.mkfifo(pipe)
+    writing = threading.Thread(target=pipe.write_bytes, args=(file.read_bytes(),))
+    writing.start()
+    settings = replog("config", "check", pipe, "--json").fields["settings"]
+    writing.join()
+    assert settings["members"] == {"value": MEMBERS, "origin": str(pipe)}
+
+
+def test_a_wrong_setting_ends_with_two(replog: Replog, file: Path) -> None:
+    """The same sentence as ``serve`` would end with, and one object for who reads JSON."""
+    write(file, "[paxos]", "hartbeat_interval_s = 1")
+    done = replog("config", "check", file, "--json")
+    assert (done.code, done.fields["error"]["kind"]) == (2, "ConfigError")
+    assert "[paxos] hartbeat_interval_s is no setting; did you mean heartbeat_interval_s?" in done.err
+
+
+def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> None:
+    """A script that starts the node after this check is told not to, in the words of `serve`."""
+    write(file)
+    assert problems(replog, file) == [
+        f"{file.parent / 'data'} is not formatted; run `replog init {file.parent / 'data'}` once, then start the node. "
+        "If it has run before, never do that: is its disk mounted?"
+    ]
+    (file.parent / "data" / "photos").mkdir(parents=True)
+    assert "is not a data directory of replog" in problems(replog, file)[0]
+
+
+def test_other_sessions_than_those_in_force_are_suspicious(replog: Replog, file: Path) -> None:
+    """A node that is started with them is refused by the others, and with the second one there is no quorum."""
+    format_for(replog, file, "n1", "n2", "n3")
+    life = lived(file.parent / "data" / "state")
+    life.flush()
+    life.store.close()
+    write(file, "[sessions]", "sessions_max = 20000", "digest_interval_slots = 32")
+    (warning,) = warnings(replog, file)
+    assert warning.startswith("[sessions] sessions_max is 20,000 here, and the cluster runs under 10,000")
+    write(file)
+    assert warnings(replog, file) == []
+
+
+def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
+    """`serve` refuses it, and so does whoever asks before; the check writes nothing."""
+    write(file)
+    format_for(replog, file, "n1", "n2", "n3")
+    data = file.parent / "data"
+    data.rename(file.parent / "original")
+    shutil.copytree(file.parent / "original", data)
+    (problem,) = problems(replog, file)
+    assert "is a copy, or was restored from a backup" in problem
+    (data / "origin").unlink()  # a person's word that it is the only one
+    assert problems(replog, file) == []
+    assert not (data / "origin").exists()
+
+
+def test_certificates_that_the_node_would_not_start_with_are_a_problem(replog: Replog, file: Path) -> None:
+    """None there, another node's, another cluster's; with its own there is nothing to say."""
+    certs = file.parent / "certs"
+    format_for(replog, file, "n1", "n2", "n3")
+    for cluster in ("other", CLUSTER):
+        assert replog("cert", "ca", certs / cluster, "--cluster", cluster).code == 0
+        assert replog("cert", "node", certs / cluster, "n1", "n2").code == 0
+    for folder, problem in {
+        "nowhere": "No such file",
+        "other/n1": "the certificate is for cluster other",
+        f"{CLUSTER}/n2": "its certificate is node/n2",
+        f"{CLUSTER}/n1": "",
+    }.items():
+        names = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
+        write(file, "[tls]", *(f'{key} = "certs/{folder}/{name}"' for key, name in names.items()))
+        found = problems(replog, file)
+        assert [problem in one for one in found] == [True] * bool(problem), found
+
+
+def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) -> None:
+    """Who belongs must have one; who is not known may have joined while this node was down."""
+    write(file, members={"n1": "10.0.0.1:1", "n4": "10.0.0.4:1", "n5": "10.0.0.5:1"})
+    format_for(replog, file, "n1", "n2", "n3")
+    (problem,) = problems(replog, file)
+    assert problem.startswith("members has no address of n2, n3, nor has the log in ")
+    assert "members names n4, n5, which this node has not heard of" in warnings(replog, file)[0]
+
+
+def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file: Path) -> None:
+    """The log says who belongs; a check before each start that went by the founders would keep one from starting."""
+    write(file, members={"n1": MEMBERS["n1"], "n2": MEMBERS["n2"], "n4": "10.0.0.4:7101"})
+    format_for(replog, file, "n1", "n2", "n3")
+    assert len(problems(replog, file)) == 1
+    one, two, four = map(NodeId, (1, 2, 4))
+    with closing(open_directory(file.parent / "data")) as held, closing(held.open_log()) as log:
+        log.recover()
+        log.write([LogWrite(None, (), None, Membership(version=2, voters=(one, two, four), next_node=NodeId(5)))])
+    assert (problems(replog, file), warnings(replog, file)) == ([], [])
+
+
+def test_a_node_that_rejoined_keeps_its_file(replog: Replog, file: Path) -> None:
+    """Its new name is in the log alone, with its address; the old one, which was removed, may stay in the file."""
+    write(file)
+    one, two, four = map(NodeId, (1, 2, 4))
+    told = (Member(four, MEMBERS["n3"]),)
+    membership = Membership(version=2, voters=(one, two), learners=(four,), next_node=NodeId(5), described=told)
+    format_directory(file.parent / "data", node=four, cluster=bytes.fromhex(CLUSTER), membership=membership)
+    assert problems(replog, file) == []
+
+
+def test_a_damaged_identity_is_a_problem(replog: Replog, file: Path) -> None:
+    """The check reads what ``serve`` would."""
+    write(file)
+    format_for(replog, file, "n1", "n2", "n3")
+    (file.parent / "data" / "identity").write_bytes(b"garbage")
+    assert "is damaged; run `replog verify" in problems(replog, file)[0]
+
+
+def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An even number of members, a loopback address among others, a misspelt variable."""
+    write(file, members={"n1": "127.0.0.1:7101", "n2": "10.0.0.2:7101"})
+    monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOT", "3")
+    even, local, variable = warnings(replog, file)
+    assert even == "2 members survive no more failures than 1 would; use an odd number."
+    assert "n1 can be reached from its own machine only" in local
+    assert variable == "the variable REPLOG_PAXOS_WINDOW_SLOT is no setting; did you mean REPLOG_PAXOS_WINDOW_SLOTS?"
+
+
+def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: Replog, file: Path) -> None:
+    """Where one is missing, backups are refused from then on, and nothing else looks wrong."""
+    write(file, "[access]", '"client/shop-*" = ["read"]')
+    format_for(replog, file, "n1", "n2", "n3")
+    advised = warnings(replog, file)[0].partition("say anonymous = ")[2].partition(", or less")[0]
+    assert set(json.loads(advised)) == USUAL_RULES["anonymous"]
+
+
+def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
+    """A node would start on it, and refuse every command."""
+    write(file, "[log]", f"reserve_bytes = {2**53}")
+    format_for(replog, file, "n1", "n2", "n3")
+    (said,) = warnings(replog, file)
+    assert "a node takes no commands; make room, or lower it" in said
+
+
+def test_the_room_is_that_of_the_log(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may have a disk of its own."""
+    write(file)
+    format_for(replog, file, "n1", "n2", "n3")
+    room = os.statvfs(file.parent)
+    full = os.statvfs_result([*room[:4], 0, *room[5:]])
+    monkeypatch.setattr(os, "statvfs", lambda path: full if Path(path).name == "log" else room)
+    (said,) = warnings(replog, file)
+    assert "has 0 bytes free" in said
+
+
+def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: Path) -> None:
+    """It is loaded as `serve` would load it."""
+    write(file, machine="no_such_module:Shop")
+    format_for(replog, file, "n1", "n2", "n3")
+    (problem,) = problems(replog, file)
+    assert "No module named 'no_such_module'" in problem
+
+
+def test_no_state_machine_is_a_problem(replog: Replog, file: Path) -> None:
+    """`serve` would end at once, in the same words."""
+    write(file, machine="")
+    format_for(replog, file, "n1", "n2", "n3")
+    (problem,) = problems(replog, file)
+    assert problem.startswith(f"{file}: state_machine is missing; add")
+
+
+# --- names of hosts ---
+
+HOSTS = {"here.test": "10.0.0.1", "there.test": "10.0.0.2", "debian.test": "127.0.1.1"}
+
+
+@pytest.fixture
+def resolver(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+    """Knows some names, and waits for the event where it is asked for a slow one."""
+    told = threading.Event()
+
+    def ask(host: str, port: object, **_options: object) -> list[object]:
+        if host == "slow.test":
+            told.wait(20.0)
+        if host not in HOSTS:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (HOSTS[host], 0))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", ask)
+    return told
+
+
+def named(replog: Replog, file: Path, second: str, *lines: str, own: str = "here.test") -> None:
+    write(file, members={"n1": f"{own}:7101", "n2": second, "n3": "10.0.0.3:7101"})
+    file.write_text("\n".join([*lines, file.read_text()]))
+    words = [word for node in ("n1", "n2", "n3") for word in ("--member", f"{node}={MEMBERS[node]}")]
+    assert replog("init", file.parent / "data", "--node", "n1", *words).code == 0
+
+
+def test_a_name_that_nobody_knows_is_told(replog: Replog, file: Path, resolver: threading.Event) -> None:
+    """Another node's may be known tomorrow; where its own stands for nothing, the node would not start."""
+    named(replog, file, "there.test:7101")
+    assert problems(replog, file) == warnings(replog, file) == []
+    named_so = "n2 can't be reached at nowhere.test:7101 from here: unknown host."
+    file.write_text(file.read_text().replace("there.test", "nowhere.test"))
+    assert (problems(replog, file), warnings(replog, file)) == ([], [named_so])
+    file.write_text(file.read_text().replace("here.test", "gone.test").replace("nowgone.test", "there.test"))
+    (problem,) = problems(replog, file)
+    assert problem == "it can't listen on gone.test:7101: unknown host; set bind to an address of this machine."
+    file.write_text('bind = "0.0.0.0:7101"\n' + file.read_text())
+    assert problems(replog, file) == []
+
+
+def test_an_own_name_that_means_this_machine_alone_is_told(
+    replog: Replog, file: Path, resolver: threading.Event
+) -> None:
+    """As Debian has it in /etc/hosts: the node would listen, and nobody reach it."""
+    named(replog, file, "there.test:7101", own="debian.test")
+    (warning,) = warnings(replog, file)
+    assert warning.startswith("debian.test stands for 127.0.1.1 on this machine")
+    file.write_text('bind = "0.0.0.0:7101"\n' + file.read_text())
+    assert warnings(replog, file) == []
+
+
+def test_a_resolver_that_hangs_holds_nobody_up(
+    replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What is not known in time is said to be so; the other names are judged all the same."""
+    monkeypatch.setattr("replog.cli.node.config_check.LOOK_UP_S", 0.2)
+    try:
+        named(replog, file, "slow.test:7101")
+        (warning,) = warnings(replog, file)
+    finally:
+        resolver.set()
+    assert warning.startswith("n2 can't be reached at slow.test:7101 from here: its name was not looked up within")
+
+
+def test_a_directory_that_may_not_be_read_is_a_problem(
+    replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It says whose permission is missing, and is no error of the command."""
+
+    def refuse(*_: object) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied", str(file.parent / "data/identity"))
+
+    write(file)
+    format_for(replog, file, "n1", "n2", "n3")
+    monkeypatch.setattr("replog.storage.datadir.layout.read_identity", refuse)
+    (problem,) = problems(replog, file)
+    assert problem.endswith(f"identity can't be read: Permission denied; let this user read {file.parent / 'data'}.")

@@ -1,0 +1,96 @@
+"""Standard input as others leave it, and what is said when it, or the cluster, fails between two lines."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from threading import Timer
+
+import pytest
+
+from replog.cli.support import payloads
+from replog.client import Receipt
+from replog.errors import Unavailable
+from tests.unit.cli.conftest import Replog
+
+
+@pytest.fixture
+def pieces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
+    """Standard input is a pipe that does not block (``O_NONBLOCK``), and has these pieces one after the other."""
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    timers: list[Timer] = []
+
+    def come(*pieces: bytes) -> None:
+        steps = [*((os.write, (writer, piece)) for piece in pieces), (os.close, (writer,))]
+        timers.extend(Timer(0.1 * number, step, arguments) for number, (step, arguments) in enumerate(steps, 1))
+        for timer in timers:
+            timer.start()
+
+    with open(reader) as stdin:
+        monkeypatch.setattr("sys.stdin", stdin)
+        yield come
+        for timer in timers:
+            timer.join()
+
+
+def test_a_standard_input_that_does_not_block_is_read_to_its_end(pieces: Callable[..., None]) -> None:
+    """Or half a command would be sent for a whole one."""
+    pieces(b"one ", b"command")
+    assert payloads.single(None, is_hex=False) == b"one command"
+
+
+async def test_lines_are_waited_for_where_standard_input_does_not_block(pieces: Callable[..., None]) -> None:
+    """Each group as it arrives."""
+    pieces(b"a\nb", b"b\n")
+    assert [group async for group in payloads.lines(is_hex=False)] == [[b"a"], [b"bb"]]
+
+
+class Leaving:
+    """A client whose cluster is gone after so many groups."""
+
+    def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._count = count
+        monkeypatch.setattr("replog.client.connect", self._connect)
+
+    @asynccontextmanager
+    async def _connect(self, *_arguments: object, **_named: object) -> AsyncIterator[Leaving]:
+        yield self
+
+    async def submit_many(self, payloads: Sequence[bytes], *, timeout: float) -> list[Receipt]:  # noqa: ASYNC109
+        self._count -= 1
+        if self._count < 0:
+            raise Unavailable("nobody answers.")
+        return [Receipt(payload, 1, 0) for payload in payloads]
+
+
+@pytest.mark.parametrize(("count", "code"), [(0, 3), (1, 6)])
+def test_nothing_was_done_is_never_said_after_some_lines_were(
+    replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch, count: int, code: int
+) -> None:
+    """A script that reads 3 would send all of them again."""
+    Leaving(count, monkeypatch)
+    pieces(b"a\n", b"b\n")
+    done = replog("submit", "--lines")
+    assert (done.code, done.out) == (code, "a\n" * count)
+    assert "nobody answers" in done.err
+
+
+def test_no_thread_to_read_on_is_no_reason_to_send_all_again(
+    replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nor is anything else that the process lacks for a moment."""
+    pieces()
+    arrived = [b"a\n"]
+
+    def read(_stdin: int) -> bytes:
+        if arrived:
+            return arrived.pop()
+        raise RuntimeError("can't start new thread")
+
+    Leaving(9, monkeypatch)
+    monkeypatch.setattr(payloads, "_arrived", read)
+    done = replog("submit", "--lines")
+    assert (done.code, done.out) == (6, "a\n")
+    assert "can't start new thread, after the first 1 lines were done" in done.err

@@ -1,0 +1,287 @@
+"""From any endpoint to the whole cluster: who is found, how each is named, and what counts as a voter."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from replog.cli.support.cluster_view import membership_line, saved_lines, state_text
+from replog.client.admin.cluster_report import SavedReport
+from replog.client.admin.status_poll import FORGETFUL, survey
+from replog.paxos.ballot import NodeId
+from replog.paxos.cluster_identity import Lineage
+from replog.wire.status import RestoredFrom
+from tests.unit.cli.fake_nodes import fake_cluster
+
+
+async def test_one_endpoint_finds_every_member() -> None:
+    """Whoever answers names the others, and they are asked too."""
+    with fake_cluster(3) as nodes:
+        report = await survey([nodes[1].address], timeout_s=5.0)
+    assert [(member.node, member.address, member.up) for member in report.members] == [
+        (node.name, node.address, True) for node in nodes
+    ]
+    assert (report.verdict, report.leader, report.cluster_id) == ("healthy", "n1", nodes[0].report().cluster_id)
+
+
+async def test_a_member_that_is_down_has_its_name_and_its_reason() -> None:
+    """A node that can't speak for itself is named by the others."""
+    with fake_cluster(3) as nodes:
+        nodes[2].mood = "hangs_up"
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    last = report.members[2]
+    assert (last.node, last.up, last.is_voter, last.problem) == ("n3", False, True, "closed the connection")
+    assert report.verdict == "degraded"
+
+
+async def test_two_clusters_with_one_name_are_told_apart() -> None:
+    """Founded twice, they have the same id; the one that most answer of is meant, and all is not well."""
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.lineage = Lineage(founders=(NodeId(1),) if node is nodes[0] else (NodeId(1), NodeId(2), NodeId(3)))
+        nodes[1].status = {"role": "leader", "ballot": "18.n2"}
+        report = await survey([node.address for node in nodes], timeout_s=5.0)
+    assert (report.verdict, report.leader, report.cluster_id) == ("degraded", "n2", nodes[1].report().cluster_id)
+    assert f"another cluster answers at {nodes[0].address}" in report.summary
+
+
+async def test_a_founder_that_has_applied_nothing_hides_no_other_cluster() -> None:
+    """It knows no genesis yet, so it differs from nobody; the others still do from each other."""
+    founders = (NodeId(1), NodeId(2), NodeId(3))
+    with fake_cluster(3) as nodes:
+        for node, genesis in zip(nodes, (b"A", b"", b"B"), strict=True):
+            node.lineage = Lineage(genesis, founders)
+        report = await survey([node.address for node in nodes], timeout_s=5.0)
+    assert "another cluster answers at" in report.summary
+
+
+async def test_a_node_that_hangs_is_not_called_cut_off() -> None:
+    """For a moment the others still hear it; the second look shows whether they do."""
+    with fake_cluster(3) as nodes:
+        nodes[2].mood = "hangs"
+        nodes[0].status = {"links": {"n2": "", "n3": ""}}
+        asked: list[object] = []
+
+        def miss() -> None:
+            asked.append(None)
+            nodes[0].status = {"links": {"n2": "", "n3": "" if len(asked) == 1 else "timed out"}}
+
+        nodes[0].on_asked = miss
+        report = await survey([node.address for node in nodes], timeout_s=0.3)
+    assert report.summary.startswith("2 of 3 voters up")
+
+
+async def test_a_node_that_hangs_costs_only_its_own_row() -> None:
+    """The others are shown as they are, within the one deadline."""
+    with fake_cluster(3) as nodes:
+        nodes[0].mood = "hangs"
+        nodes[1].status = {"role": "leader", "ballot": "18.n2"}
+        report = await survey([node.address for node in nodes], timeout_s=0.5)
+    assert [member.up for member in report.members] == [False, True, True]
+    assert report.leader == "n2"
+
+
+async def test_a_node_reached_by_two_addresses_is_one_row() -> None:
+    """An endpoint may be another name of a member's address."""
+    with fake_cluster(3) as nodes:
+        other_name = nodes[0].address.replace("127.0.0.1", "localhost")
+        report = await survey([other_name, nodes[0].address], timeout_s=5.0)
+    assert [member.node for member in report.members] == ["n1", "n2", "n3"]
+    assert report.members[0].address == nodes[0].address
+
+
+async def test_a_member_behind_another_address_is_up() -> None:
+    """Advertised addresses may be of use to the nodes only; an endpoint that reaches the node is enough."""
+    with fake_cluster(1) as (node,):
+        node.members = {node.number: "127.0.0.1:1"}
+        report = await survey([node.address], timeout_s=5.0)
+    assert [(member.node, member.up) for member in report.members] == [("n1", True)]
+    assert f"n1 answers at {node.address}, and not at 127.0.0.1:1, where clients are sent" in report.next_steps[-1]
+
+
+async def test_without_any_answer_the_endpoints_are_counted() -> None:
+    """Nothing is known but what was asked: that many voters, all of them down."""
+    with fake_cluster(2) as nodes:
+        addresses = [node.address for node in nodes]
+    report = await survey(addresses, timeout_s=5.0)
+    assert report.summary.startswith("0 of 2 voters up, 2 needed")
+    assert {member.node for member in report.members} == {"?"}
+    assert [member.address for member in report.members] == sorted(addresses)
+
+
+async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
+    """A wrong endpoint beside right ones is named as that, and the voters are counted without it."""
+    with fake_cluster(1) as (stranger,):
+        wrong = stranger.address
+    with fake_cluster(3) as nodes:
+        report = await survey([nodes[0].address, wrong], timeout_s=5.0)
+    assert report.summary == (
+        f"3 of 3 voters up, n1 leads, writes OK, survives 1 failure, {wrong} is no member's address"
+    )
+    assert report.next_steps == (
+        f"take {wrong} out of the endpoints (--endpoints, REPLOG_ENDPOINTS), or let nodes join there (`replog join`).",
+    )
+
+
+async def test_another_name_of_a_member_that_is_down_is_no_wrong_endpoint() -> None:
+    """Endpoints may name members otherwise than the log does, and the dead one can't say who it is."""
+    with fake_cluster(3) as nodes:
+        endpoints = [node.address.replace("127.0.0.1", "localhost") for node in nodes]
+        nodes[2].mood = "hangs_up"
+        report = await survey(endpoints, timeout_s=5.0)
+    assert [(member.node, member.up) for member in report.members] == [("n1", True), ("n2", True), ("n3", False)]
+    assert not [step for step in report.next_steps if "out of the endpoints" in step]
+
+
+async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() -> None:
+    """As where a node has one address for the others and one for everybody else."""
+    with fake_cluster(1) as (stranger,):
+        outside = stranger.address
+    with fake_cluster(3) as nodes:
+        nodes[2].mood = "hangs_up"
+        report = await survey([nodes[0].address, outside], timeout_s=5.0)
+    assert "no member's address" not in report.summary
+    assert f"unless n3 is there: take {outside} out of the endpoints" in " ".join(report.next_steps)
+
+
+async def test_the_newest_membership_says_who_votes() -> None:
+    """A node that was away for a change counts by what the others know, and has no vote before it knows it (M6)."""
+    with fake_cluster(3) as nodes:
+        for node in nodes[1:]:
+            node.status = {"membership_version": 2, "voters": ["n1", "n2"], "learners": ["n3"]}
+        nodes[0].status = {"chosen_through": 100, "applied_through": 100}
+        nodes[2].mood = "hangs_up"
+        behind = await survey([nodes[0].address], timeout_s=5.0)
+        nodes[0].status = nodes[1].status
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert behind.summary.startswith("1 of 2 voters up, 2 needed")
+    assert "n1 is too far behind to vote (20 slots)" in behind.summary
+    assert report.summary.startswith("2 of 2 voters up")
+    assert "learner n3 down" in report.summary
+
+
+async def test_a_removed_node_counts_for_nothing() -> None:
+    """It is shown while it answers, with what may be done with it; its own log may still name it a voter."""
+    with fake_cluster(4) as nodes:
+        for node in nodes[:2]:
+            node.members = {one: address for one, address in node.members.items() if one < 3}
+            node.status = {"membership_version": 3, "voters": ["n1", "n2"], "next_node": "n5", "removed": ["n3", "n4"]}
+        nodes[0].status |= {"may_wipe_removed": True, "links": {"n2": ""}}
+        nodes[2].status = {"links": {"n1": "refused"}, "applied_through": 7, "leader": "n9"}
+        nodes[3].mood = "hangs_up"
+        report = await survey([node.address for node in nodes], timeout_s=5.0)
+    assert report.summary == "2 of 2 voters up, n1 leads, writes OK, one more failure stops writes"
+    assert (report.verdict, report.next_steps) == ("healthy", ())
+    shown = [(member.node, member.problem) for member in report.members]
+    assert shown == [("n1", ""), ("n2", ""), ("n3", "removed; may be stopped and wiped")]
+    assert membership_line(report.membership) == "members: version 3; removed: n3, n4, not needed any more"
+
+
+async def test_a_node_that_was_formatted_anew_is_down() -> None:
+    """It answers, and nobody lets it in; where another one does, it takes part."""
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.status = {
+                "incarnation": f"a{node.number}",
+                "met": {"n3": "a3"},
+                "links": {"n3": "another incarnation"},
+            }
+        nodes[2].status = {"incarnation": "b3", "links": {"n1": "refused", "n2": "refused"}}
+        report = await survey([node.address for node in nodes], timeout_s=5.0)
+        assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes"
+        assert (report.members[2].up, report.members[2].problem) == (False, FORGETFUL)
+        assert '"replace a dead node"' in " ".join(report.next_steps)
+        nodes[1].status |= {"met": {"n3": "b3"}}
+        assert (await survey([nodes[0].address], timeout_s=5.0)).members[2].up
+
+
+async def test_what_is_saved_is_told_by_whoever_knows() -> None:
+    """One node was away when the backup was done, and another when the archive grew."""
+    before = RestoredFrom(cluster_id="e4c1" + "0" * 26 + "9a", slot=1_204_311, log_time_ms=1_700_000_000_000)
+    with fake_cluster(3) as nodes:
+        nodes[0].status = {"archived_through": 7_000, "restored_from": before}
+        nodes[1].status = {"backup_time_ms": 1_800_000_000_000, "archived_through": 6_000, "restored_from": before}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert list(saved_lines(report.saved)) == [
+        "saved: backup of 2027-01-15 08:00:00 UTC, log archived through slot 7,000",
+        "restored from cluster e4c1..9a as it was at slot 1,204,311, 2023-11-14 22:13:20 UTC",
+    ]
+    assert list(saved_lines(SavedReport())) == []
+
+
+@pytest.mark.parametrize(
+    ("says", "shown"),
+    [
+        ({"is_fetching": True}, "fetching the state: 0 B of about 90 MB"),
+        ({"fetched_bytes": 41_000_000}, "fetching the state: 41 MB of about 90 MB"),  # before ``is_fetching``
+    ],
+)
+async def test_a_newcomer_may_be_far_behind(says: dict[str, Any], shown: str) -> None:
+    """While it fetches the state it applies nothing; that is no trouble, and neither is its way through the log. It is
+    told from the first question on: the first piece may take long."""
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.status = {"membership_version": 2, "voters": ["n1", "n2"], "learners": ["n3"], "next_node": "n4"}
+            node.status |= {"chosen_through": 90_000, "applied_through": 90_000, "state_bytes": 90_000_000}
+        nodes[2].status |= {"applied_through": 0, "role": "learner", "is_voter": False, **says}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert (report.verdict, state_text(report.members[2], report)) == ("healthy", shown)
+
+
+async def test_a_node_of_another_cluster_at_a_members_address() -> None:
+    """The member is what is missing; the stranger is shown, and its cluster's other nodes are not."""
+    with fake_cluster(3) as nodes, fake_cluster(3) as others:
+        for other in others:
+            other.cluster = "ff" * 16
+        for node in nodes:
+            node.members = {**node.members, nodes[2].number: others[0].address}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    rows = [(member.node, member.up, member.problem) for member in report.members]
+    assert sorted(rows) == [
+        ("n1", True, ""),
+        ("n1", True, ""),
+        ("n2", True, ""),
+        ("n3", False, "n1 of another cluster answers at its address"),
+    ]
+    assert report.summary.startswith("2 of 3 voters up, n1 leads, writes OK, one more failure stops writes")
+    assert "another cluster answers at " in report.summary
+    assert "n3 (n1 of another cluster answers at its address)" in report.next_steps[0]
+
+
+async def test_addresses_that_were_mixed_up() -> None:
+    """n2 answers where n3 is said to be: n3 is what is missing."""
+    with fake_cluster(3) as nodes:
+        for node in nodes:
+            node.members = {**node.members, nodes[2].number: nodes[1].address.replace("127.0.0.1", "localhost")}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert [(member.node, member.up) for member in report.members] == [("n1", True), ("n2", True), ("n3", False)]
+    assert report.members[2].problem == "n2 answers at its address"
+
+
+async def test_most_nodes_say_which_cluster_is_meant() -> None:
+    """A wrong endpoint that is asked first does not make the right ones strangers."""
+    with fake_cluster(3) as nodes, fake_cluster(1) as (other,):
+        other.cluster = "ff" * 16
+        report = await survey([other.address, nodes[0].address, nodes[1].address], timeout_s=5.0)
+    assert report.cluster_id == nodes[0].report().cluster_id
+    assert report.summary.startswith("3 of 3 voters up, n1 leads, writes OK, survives 1 failure, another cluster")
+
+
+async def test_a_second_look_tells_whether_a_node_moves() -> None:
+    """One that is behind in two looks, at the same slot, stands still; one that goes on does not."""
+    with fake_cluster(3) as nodes:
+        nodes[1].status = {"applied_through": 7}
+        nodes[2].status = {"applied_through": 7}
+        nodes[2].on_asked = lambda: nodes[2].status.update(applied_through=nodes[2].status["applied_through"] + 1)
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert [member.is_stuck for member in report.members] == [False, True, False]
+    assert "n2 is 113 slots behind and does not move" in report.summary
+
+
+async def test_what_the_nodes_hear_is_judged() -> None:
+    """The survey passes on what each node says of its links."""
+    with fake_cluster(3) as nodes:
+        nodes[0].status = {"links": {"n2": "", "n3": "timed out"}}
+        report = await survey([nodes[0].address], timeout_s=5.0)
+    assert report.summary.endswith("one more failure stops writes, n1 does not hear n3")

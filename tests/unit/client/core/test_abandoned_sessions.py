@@ -1,0 +1,168 @@
+"""Whoever got no answer to a command asks whether it was done: what he hears stays true."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
+from replog.apply.submissions import CloseSession
+from replog.client.call import Call
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.protocol import ClientProtocol
+from replog.client.core.reads import Read
+from replog.client.options import ClientOptions
+from replog.errors import OutcomeUnknown, Refused
+from replog.paxos.ballot import Slot
+from replog.wire.client_messages import Query, Submit
+from tests.unit.client.sessions import decoded
+
+
+def _asking(
+    options: ClientOptions, call: Call, *, submission_bytes_max: int = 2**20, submissions: int = 1
+) -> ClientProtocol:
+    """A client that has sent this call to a leader."""
+    generator = random.Random(1)
+    endpoints = Endpoints(["127.0.0.1:7101"], options, generator)
+    client = ClientProtocol(lambda _over: None, lambda: bytes(16), endpoints, options, generator)
+    client.connection.dial(0.0)
+    client.on_greeted(1, 0.0)
+    client.limit(submission_bytes_max)
+    client.session.add(call)
+    (opening,) = client.take(0.0)
+    client.on_messages([SessionOpened(decoded(opening).key, 7)], 0.0)  # type: ignore[arg-type]
+    assert len(client.take(0.0)) == submissions
+    return client
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) -> None:
+    """The client is still sending it: "not done" would be true, and it would be done after that."""
+    call = Call((b"a",), 1.0)
+    client = _asking(ClientOptions(), call)
+    if is_cancelled:
+        client.session.forsake(call)
+    else:
+        client.end_overdue(2.0)
+        assert isinstance(call.error, OutcomeUnknown)
+    client.read(Read(b"was it done?", 9.0, is_stale=False))
+    client.read(Read(b"roughly?", 9.0, is_stale=True))
+    assert [message.is_stale for message in client.take(2.0) if isinstance(message, Query)] == [True]
+    client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 2.0)
+    assert [message.is_stale for message in client.take(2.0) if isinstance(message, Query)] == [False]
+
+
+def test_a_read_waits_for_no_command_that_is_waited_for() -> None:
+    """Whoever asks beside it knows nothing of it."""
+    client = _asking(ClientOptions(), Call((b"a",), 9.0))
+    client.read(Read(b"what is there?", 9.0, is_stale=False))
+    assert len(client.take(0.0)) == 1
+
+
+def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
+    """A client whose other callers give up one after the other has its reads answered all the same."""
+    first, second = Call((b"a",), 9.0), Call((b"b",), 9.0)
+    client = _asking(ClientOptions(), first)
+    client.session.forsake(first)
+    client.read(Read(b"was a done?", 9.0, is_stale=False))
+    client.session.add(second)
+    client.take(1.0)
+    client.session.forsake(second)
+    client.read(Read(b"was b done?", 9.0, is_stale=False))
+    client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 2.0)
+    assert [message.requests for message in client.take(2.0) if isinstance(message, Query)] == [[b"was a done?"]]
+
+
+def test_a_call_that_is_over_holds_back_nothing() -> None:
+    """It was told how it ended before its caller was cancelled; its number means nothing in the next session."""
+    call = Call((b"a",), 9.0)
+    client = _asking(ClientOptions(), call)
+    client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 1.0)
+    client.session.forsake(call)
+    client.read(Read(b"what is there?", 9.0, is_stale=False))
+    assert len(client.take(1.0)) == 1
+
+
+def test_a_read_waits_for_what_was_taken_of_a_call_that_was_refused_in_part() -> None:
+    """The rest of it may be done after "not done" was said."""
+    call = Call((b"a" * 600, b"b" * 600), 9.0)
+    client = _asking(ClientOptions(), call, submission_bytes_max=1_000, submissions=2)
+    client.on_messages([SubmissionRefused(7, 2, "overloaded", "no room")], 1.0)
+    assert isinstance(call.error, OutcomeUnknown)
+    client.read(Read(b"was a done?", 9.0, is_stale=False))
+    assert [message for message in client.take(3.0) if isinstance(message, Query)] == []
+    client.end_overdue(9.5)
+    client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 10.0)
+
+
+def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
+    """It waits for nothing, whatever those behind it wait for."""
+    call = Call((b"a",), 9.0)
+    client = _asking(ClientOptions(), call)
+    client.read(Read(b"what is there?", 9.0, is_stale=False))
+    client.take(0.0)
+    client.session.forsake(call)
+    client.read(Read(b"was it done?", 9.0, is_stale=False))
+    client.on_lost(None, 1.0)
+    client.connection.rest()
+    client.connection.on_rested()
+    client.connection.dial(1.0)
+    client.on_greeted(1, 1.0)
+    queries = [message.requests for message in client.take(1.0) if isinstance(message, Query)]
+    assert queries == [[b"what is there?"]]
+
+
+def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
+    """What the client sends once more over its next link, after somebody asked whether it was done."""
+    client.on_lost(None, now_s)
+    client.connection.rest()
+    client.connection.on_rested()
+    client.connection.dial(now_s)
+    client.on_greeted(1, now_s)
+    client.read(Read(b"was it done?", 99.0, is_stale=False))
+    return [message for message in client.take(now_s) if isinstance(message, Submit)]
+
+
+@pytest.mark.parametrize("code", ["overloaded", "storage_full", "malformed"])
+@pytest.mark.parametrize("is_asked_late", [False, True])
+def test_a_read_waits_for_a_command_that_no_node_takes_any_more(code: str, is_asked_late: bool) -> None:
+    """An earlier leader has it, and may have it chosen yet. Only the end of its session in the log lets the read go."""
+    call = Call((b"a",), 1.0)
+    client = _asking(ClientOptions(), call)
+    client.end_overdue(2.0)
+    (again,) = _asked_again(client, 2.0)
+    client.on_messages([SubmissionRefused(again.session, 1, code, "no")], 2.0)
+    closings: list[Submit] = []
+    for now_s in (10.0, 20.0, 30.0):
+        if is_asked_late:
+            client.read(Read(b"and now?", 99.0, is_stale=False))
+        (closing,) = client.take(now_s)
+        assert isinstance(closing, Submit)
+        assert decoded(closing) == CloseSession(7, decoded(again).key)
+        closings.append(closing)
+        client.on_messages([SubmissionRefused(closing.session, 0, code, "no")], now_s)
+    assert client.take(40.0) == closings[:1]
+    assert client.take(50.0) == []
+    client.on_messages([SessionGone(7)], 50.0)
+    assert [type(message) for message in client.take(50.0)] == [Query]
+
+
+def test_a_read_that_waits_for_ever_says_so() -> None:
+    """A client that has another name by now can't end the session that it had before; under the old one it can."""
+    client = _asking(ClientOptions(), Call((b"a",), 1.0))
+    client.end_overdue(2.0)
+    (again,) = _asked_again(client, 2.0)
+    client.on_messages([SubmissionRefused(again.session, 1, "not_yours", "another owner")], 2.0)
+    (closing,) = client.take(10.0)
+    assert isinstance(closing, Submit)
+    client.on_messages([SubmissionRefused(closing.session, 0, "not_yours", "another owner")], 10.0)
+    read, stale = Read(b"and now?", 99.0, is_stale=False), Read(b"roughly?", 99.0, is_stale=True)
+    client.read(read)
+    client.read(stale)
+    assert [type(message) for message in client.take(10.0)] == [Query]
+    assert isinstance(read.error, Refused)
+    assert "Make a new client" in str(read.error)
+    assert _asked_again(client, 20.0) == [closing]
+    client.on_messages([SessionGone(7)], 20.0)
+    assert [type(message) for message in client.take(20.0)] == [Query]

@@ -1,0 +1,104 @@
+"""A client's calls as spans of OpenTelemetry: sampled by the program, with the leader's part, and without contents."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from replog.client import ClientOptions, connect, tracing
+from replog.client.call import Timing
+from replog.client.tracing import PARTS, parts
+from replog.errors import CommandFailed
+from tests.unit.node.stage import stage
+
+TRACING = ClientOptions(tracing=True)
+
+
+@pytest.fixture
+def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
+    """What the program records; a provider can be set once in a process, so it is given by hand."""
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(tracing.trace, "get_tracer", provider.get_tracer)
+    yield exporter
+    provider.shutdown()
+
+
+def children(spans: InMemorySpanExporter, parent: ReadableSpan) -> list[ReadableSpan]:
+    return [
+        span for span in spans.get_finished_spans() if span.parent and span.parent.span_id == parent.context.span_id
+    ]
+
+
+async def test_a_call_is_a_span_with_the_leaders_part(tmp_path: Path, spans: InMemorySpanExporter) -> None:
+    """Its children lie within it, one behind the other; ``status --slow`` knows the trace by its name."""
+    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+        await client.submit(b"opens the session")
+        spans.clear()
+        receipt = await client.submit(b"a")
+        (call,) = [span for span in spans.get_finished_spans() if span.name == "replog.submit"]
+        assert call.attributes is not None
+        assert call.attributes["replog.slot"] == receipt.slot
+        if receipt.timing is not None:  # else another one leads since
+            found = sorted(children(spans, call), key=lambda span: span.start_time or 0)
+            assert [span.name for span in found] == [f"replog.{part}" for part in PARTS]
+            edges = [edge or 0 for span in found for edge in (span.start_time, span.end_time)]
+            assert edges == sorted(edges)
+            assert (call.start_time or 0) <= edges[0]
+            assert edges[-1] <= (call.end_time or 0)
+            slow = (await cluster.leader()).node.status().slow
+            assert f"{call.context.trace_id:032x}" in [slot.trace for slot in slot_of(slow, receipt.slot)]
+        await client.query(b"a")
+        assert spans.get_finished_spans()[-1].name == "replog.query"
+
+
+def slot_of(slow: list, number: int) -> list:  # type: ignore[type-arg]
+    return [slot for slot in slow if slot.slot == number]
+
+
+async def test_what_failed_is_told_by_its_kind(tmp_path: Path, spans: InMemorySpanExporter) -> None:
+    """The text may hold what nobody else is to read."""
+    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+        with pytest.raises(CommandFailed):
+            await client.submit(b"!secret")
+    (call,) = [span for span in spans.get_finished_spans() if span.name == "replog.submit"]
+    assert call.status.description == "CommandFailed"
+    assert call.events == ()
+
+
+async def test_what_is_not_sampled_costs_nobody_anything(tmp_path: Path) -> None:
+    """Without a provider no span is recorded, and no trace named."""
+    assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+        await client.submit(b"a")
+        assert {slot.trace for member in cluster.members for slot in member.node.status().slow} == {""}
+
+
+def test_parts_end_where_the_answer_left() -> None:
+    """Half of what the leader knows nothing of lies before them; what waited before the call came is cut off."""
+    timing = Timing(0.000_001, 0.000_002, 0.000_003, 0.000_004, "n2")
+    assert list(parts(timing, 0, 20_000).values()) == [
+        (11_000, 15_000),
+        (8_000, 11_000),
+        (6_000, 8_000),
+        (5_000, 6_000),
+    ]
+    late = parts(timing, 15_000, 24_000)
+    assert late["queue"] == (15_000, 15_000)
+    assert late["apply"] == (20_000, 24_000)
+
+
+async def test_whoever_lacks_the_extra_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """At the door, with what to do."""
+    monkeypatch.setitem(sys.modules, "opentelemetry", None)
+    monkeypatch.delitem(sys.modules, "replog.client.tracing")
+    with pytest.raises(ImportError, match=r"replog\[otel\]"):
+        async with connect(["127.0.0.1:1"], options=TRACING):
+            pass

@@ -1,0 +1,38 @@
+"""Ctrl-C never falls between the note that a task waits and its waiting: a later wake would find it gone."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from tests.unit.node.stage import DEADLINE_S, stage
+
+
+async def test_whoever_parks_or_wakes_a_task_is_not_interrupted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Callers of each kind, the client's own tasks, and those of a node that lives in the program."""
+    seen: set[tuple[str, bool]] = set()
+
+    def watch(name: str) -> None:
+        trios = getattr(trio.lowlevel, name)
+
+        def watched(*arguments: Any) -> Any:
+            if sys._getframe(1).f_globals["__name__"].startswith("replog."):
+                seen.add((sys._getframe(1).f_code.co_name, trio.lowlevel.currently_ki_protected()))
+            return trios(*arguments)
+
+        monkeypatch.setattr(trio.lowlevel, name, watched)
+
+    watch("wait_task_rescheduled")
+    watch("reschedule")
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        await client.submit(b"a", timeout=DEADLINE_S)
+        await client.query(b"", timeout=DEADLINE_S)
+        await client.status(timeout=DEADLINE_S)
+    assert {name for name, _ in seen} >= {"park", "wake", "_take_turns", "_wake", "result"}
+    assert [name for name, is_protected in seen if not is_protected] == []

@@ -1,0 +1,86 @@
+"""A local cluster is the one that was asked for, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import os
+import socket
+import tempfile
+from pathlib import Path
+
+import pytest
+import trio
+
+import replog
+from replog.errors import ConfigError, Unavailable
+from replog.local_cluster.cleanup import CleanupStack
+from replog.local_cluster.workdir import toml
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.ports import free_ports
+from replog.storage.datadir.layout import DirectoryLock, format_directory
+from tests.unit.node.machines import Ledger
+
+
+class Ending(replog.LocalCluster):
+    """Its processes end at once, as those whose port is taken."""
+
+    def _command(self, name: str) -> list[str]:
+        return ["false"]
+
+
+async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) -> None:
+    """A program that took him for one would write into another cluster."""
+    members = {"n1": f"127.0.0.1:{free_ports(1)[0]}"}
+    replog.format_directory(tmp_path / "other", node="n1", members=members, cluster="other")
+    async with replog.open_replica(replog.ReplicaConfig(data_dir=tmp_path / "other", members=members), Ledger()) as n1:
+        await n1.submit(b"it leads")
+        cluster = Ending(tmp_path, {replog.NodeId(1): members["n1"]}, "shop_sm:Shop", {})
+        cluster._format()
+        cluster._spawn("n1")
+        with pytest.raises(Unavailable, match="n1 ended with exit code 1"):
+            await cluster.wait_until_serving()
+        with pytest.raises(Unavailable, match="no replica runs"):
+            await cluster.leader()
+
+
+def test_a_base_port_that_is_taken_is_named(tmp_path: Path) -> None:
+    """Before anything is formatted or started."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        cluster = replog.local_cluster(state_machine="shop_sm:Shop", data_dir=tmp_path, base_port=port)
+        with pytest.raises(ConfigError, match=f"port {port} can't be used .Address already in use."):
+            trio.run(cluster.__aenter__)
+    assert not list(tmp_path.glob("n*"))
+
+
+def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None:
+    """n2 has joined, so the log says where both are, whatever the base port."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        members = {"n1": f"127.0.0.1:{free_ports(1)[0]}", "n2": f"127.0.0.1:{port}"}
+        for version, node in enumerate(members, 1):
+            membership = Membership(version=version, voters=(NodeId(1), NodeId(2))[:version])
+            format_directory(tmp_path / node, node=NodeId(version), cluster=bytes(16), membership=membership)
+            (tmp_path / f"{node}.toml").write_text(toml({"members": members}))
+        cluster = replog.local_cluster(state_machine="shop_sm:Shop", data_dir=tmp_path, base_port=free_ports(1)[0])
+        with pytest.raises(ConfigError, match=f"port {port} can't be used .*; otherwise end the program that uses it"):
+            trio.run(cluster.__aenter__)
+
+
+def test_what_a_killed_program_left_is_deleted_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And nothing else: no folder that is used or was only just made, and none that somebody named himself."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    made = {name: tmp_path / f"replog-{name}" for name in ("temporary-left", "temporary-used", "mine", "temporary-new")}
+    for folder in made.values():
+        (folder / "n1").mkdir(parents=True)
+    lock = DirectoryLock(made["temporary-used"])
+    for name in ("temporary-left", "temporary-used", "mine"):
+        os.utime(made[name], (0.0, 0.0))
+    (tmp_path / "replog-temporary-link").symlink_to(made["mine"])
+    duties = CleanupStack()
+    folder = duties.temporary_folder()
+    lock.release()
+    kept = {"replog-temporary-used", "replog-temporary-new", "replog-mine", "replog-temporary-link"}
+    assert {path.name for path in tmp_path.iterdir()} == kept | {Path(folder).name}
+    assert (made["mine"] / "n1").exists()

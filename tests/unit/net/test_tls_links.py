@@ -1,0 +1,275 @@
+"""A link over TLS is a link: what is kept, counted and told of it is right, under trio and under asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import shutil
+import socket
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from pathlib import Path
+
+import anyio
+import pytest
+import trio
+import trio.testing
+
+from replog.client.admin.requests import ask_cluster, note_safe
+from replog.client.admin.status_poll import look
+from replog.errors import ConfigError
+from replog.net.link import Link, LinkClosed, Untrusted
+from replog.net.memory_budget import Budget
+from replog.net.tls.channel import RECORDS_AT_ONCE_MAX, Records, TlsError, TlsSocket
+from replog.net.tls.credentials import Credentials, TlsOptions
+from replog.pki.ca import Authority
+from replog.wire.client_messages import Ping, Pong, QueryAnswers
+from replog.wire.codec import Kind, encode_frame
+from tests.certificates import cluster_certificates
+from tests.unit.node.stage import DEADLINE_S
+
+ANYTHING = frozenset(Kind)
+LARGE = encode_frame(Kind.NODE, [QueryAnswers(1, [bytes(range(256)) * 40_000], 5)])
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return cluster_certificates(tmp_path_factory.mktemp("certificates"), "shop", nodes=1)
+
+
+@asynccontextmanager
+async def linked(certificates: Path, budget: Budget | None = None) -> AsyncIterator[tuple[Link, Link]]:
+    """The node's end and the client's, after the handshake."""
+    here, there = socket.socketpair()
+    node, client = Link(here, ANYTHING, budget=budget), Link(there, ANYTHING)
+    with anyio.fail_after(DEADLINE_S):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(_secure, client, certificates / "ops", False)
+            await _secure(node, certificates / "n1", True)
+        assert (str(node.principal), str(client.principal)) == ("client/ops", "node/n1")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(node.drain_forever)
+            tasks.start_soon(client.drain_forever)
+            yield node, client
+            node.close()
+            client.close()
+
+
+async def _secure(link: Link, shown: Path, is_server: bool) -> None:
+    credentials = Credentials(TlsOptions.in_folder(shown))
+    link.principal = credentials.recognise(await link.secure(credentials, is_server=is_server), is_server=is_server)
+
+
+async def _talk(certificates: Path) -> None:
+    async with linked(certificates) as (node, client):
+        for number in range(20):
+            assert client.write(encode_frame(Kind.CLIENT, [Ping(number)]))
+            assert len(await node.receive()) == 1
+            assert node.write(LARGE)
+            (kind, payload), *_ = await client.receive()
+            assert (kind, len(payload)) == (Kind.NODE, len(LARGE) - 13)
+        assert client.bytes_received > 20 * len(LARGE)
+        assert node.bytes_sent == client.bytes_received
+
+
+async def test_what_is_said_arrives_under_trio(certificates: Path) -> None:
+    """Small frames and those of many records."""
+    await _talk(certificates)
+
+
+def test_what_is_said_arrives_under_asyncio(certificates: Path) -> None:
+    """The same."""
+    asyncio.run(_talk(certificates))
+
+
+async def test_what_the_socket_does_not_take_is_kept_and_counted(certificates: Path) -> None:
+    """In order, within the budget; ``wait_drained`` waits for it."""
+    budget = Budget(10**9)
+    async with linked(certificates, budget) as (node, client):
+        for _ in range(3):
+            assert node.write(LARGE)
+        assert 2 * len(LARGE) < node.unsent_bytes < 3 * len(LARGE)
+        assert budget.held_bytes == node.unsent_bytes
+        node.write(encode_frame(Kind.NODE, [Pong(1)]))
+        frames: list[tuple[Kind, bytes]] = []
+        while len(frames) < 4:
+            frames += await client.receive()
+        assert [len(payload) for _, payload in frames] == [len(LARGE) - 13] * 3 + [4]
+        await node.wait_drained()
+        assert (node.unsent_bytes, budget.held_bytes) == (0, 0)
+
+
+async def test_what_came_with_the_handshake_is_not_left_lying(certificates: Path) -> None:
+    """Who has shaken hands speaks at once; its words come in the same packet as the end of the handshake."""
+    here, there = socket.socketpair()
+    node, client = Link(here, ANYTHING), Link(there, ANYTHING)
+
+    async def greet() -> None:
+        await _secure(client, certificates / "ops", False)
+        client.write(encode_frame(Kind.CLIENT, [Ping(1)]))
+
+    with trio.fail_after(DEADLINE_S):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(greet)
+            for _ in range(3):
+                await trio.testing.wait_all_tasks_blocked()
+            await _secure(node, certificates / "n1", True)
+            assert len(await node.receive()) == 1
+    node.close()
+    client.close()
+
+
+async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
+    """Neither is an alarm: processes are killed."""
+    async with linked(certificates) as (node, client):
+        client.close()
+        with pytest.raises(LinkClosed, match="the other end closed the link"):
+            await node.receive()
+    async with linked(certificates) as (node, client):
+        client._sock.shutdown(socket.SHUT_RDWR)
+        with pytest.raises(LinkClosed, match="cut off without a farewell") as caught:
+            await node.receive()
+        assert not isinstance(caught.value, Untrusted)
+
+
+async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> None:
+    """Both have the keys of the link, and only one of them may speak."""
+    async with linked(certificates) as (node, client):
+        before = client._sock.fileno()
+        client.on_forked()
+        assert before >= 0
+        assert client.is_closed
+        client.close()
+        with pytest.raises(LinkClosed, match="cut off without a farewell"):
+            await node.receive()
+
+
+async def test_a_link_that_is_closed_within_the_handshake_ends_it(certificates: Path) -> None:
+    """Whoever has its place taken does not go on."""
+    here, there = socket.socketpair()
+    node = Link(here, ANYTHING)
+    with trio.fail_after(DEADLINE_S):
+        async with trio.open_nursery() as nursery:
+
+            async def secure() -> None:
+                with pytest.raises(LinkClosed):
+                    await _secure(node, certificates / "n1", True)
+
+            nursery.start_soon(secure)
+            await trio.testing.wait_all_tasks_blocked()
+            node.close()
+    there.close()
+
+
+def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
+    """And one that can't be used changes nothing."""
+    folder = cluster_certificates(tmp_path, "shop", nodes=1)
+    options = TlsOptions.in_folder(folder / "n1")
+    credentials = Credentials(options)
+    assert credentials.reload() == "same"
+    before, good = credentials.context(is_server=True), Path(options.certificate).read_bytes()
+    Path(options.certificate).write_text("half a cert")
+    with pytest.raises(Exception, match="no certificate that can be used"):
+        credentials.reload()
+    assert credentials.context(is_server=True) is before
+    time.sleep(0.01)  # so that the file's time differs
+    Path(options.certificate).write_bytes(good)
+    assert credentials.reload() == "renewed"
+    Path(options.ca).write_bytes(Path(options.ca).read_bytes() * 2)
+    assert credentials.reload() == "other authorities"
+
+
+def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
+    """What the others would refuse changes nothing. A client may get another name, also one in the cluster that has
+    taken the place of its own."""
+    folder = cluster_certificates(tmp_path / "shop", "shop", nodes=2)
+    restored = cluster_certificates(tmp_path / "restored", "restored", nodes=1)
+    for is_of_node, whose, copied in [
+        (True, "n1", folder / "n2"),
+        (True, "n1", restored / "n1"),
+        (False, "n1", folder / "n2"),
+        (False, "ops", restored / "ops"),
+    ]:
+        shutil.copytree(folder / whose, shown := tmp_path / "shown")
+        credentials = Credentials(TlsOptions.in_folder(shown), is_of_node=is_of_node)
+        before = credentials.own
+        shutil.copytree(copied, shown, dirs_exist_ok=True)
+        with pytest.raises(ConfigError, match=f"this is {before}: copy its own files") if is_of_node else nullcontext():
+            credentials.reload()
+        assert (credentials.own == before) == is_of_node
+        shutil.rmtree(shown)
+
+
+@pytest.mark.parametrize("ask", [ask_cluster, partial(note_safe, cluster_id="00"), partial(look, timeout_s=1.0)])
+async def test_whoever_asks_many_hears_once_of_files_that_can_not_be_used(
+    ask: Callable[..., Awaitable[object]], tmp_path: Path
+) -> None:
+    """Not in a group of as many errors as there are nodes, which those who wait for one do not catch."""
+    with pytest.raises(ConfigError, match=r"tls\.key"):
+        await ask(["127.0.0.1:1", "127.0.0.1:2"], tls=tmp_path)
+
+
+def test_files_that_can_not_be_used_yet_are_used_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As they are: a clock that was behind, or a lack of descriptors, changes no file when it is over."""
+    folder = cluster_certificates(tmp_path, "shop", nodes=1)
+    credentials = Credentials(TlsOptions.in_folder(folder / "n1"))
+    Authority(folder).issue("node", "n1")
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_bytes", _without_descriptors)
+        for _look in range(2):
+            with pytest.raises(ConfigError, match="Too many open files"):
+                credentials.reload()
+    assert credentials.reload() == "renewed"
+    assert credentials.reload() == "same"
+
+
+def _without_descriptors(_path: Path) -> bytes:
+    raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+
+def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificates: Path) -> None:
+    """Each takes its time of the event loop, and whoever sends them has shown nothing yet."""
+    here, there = socket.socketpair()
+    here.setblocking(False)
+    hello = b"\x01\x01\x00\x00\x03\x03" + bytes(2**16)
+    there.send(b"".join(b"\x16\x03\x01\x00\x01" + bytes((byte,)) for byte in hello[:10_000]))
+    node = TlsSocket(
+        here, Credentials(TlsOptions.in_folder(certificates / "n1")).context(is_server=True), is_server=True
+    )
+    with here, there, pytest.raises(TlsError, match="in more than 64 pieces"):
+        node.shake_hands()
+    assert node.bytes_received < 500
+
+
+def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates: Path) -> None:
+    """OpenSSL goes through all new keys, or tickets as here, that have come: 60 KB take it a tenth of a second."""
+    here, there = socket.socketpair()
+    with here, there:
+        here.setblocking(False)
+        there.setblocking(False)
+        talkative = Credentials(TlsOptions.in_folder(certificates / "n1")).context(is_server=True)
+        talkative.num_tickets = 200
+        node = TlsSocket(here, talkative, is_server=True)
+        context = Credentials(TlsOptions.in_folder(certificates / "ops")).context(is_server=False)
+        client = TlsSocket(there, context, is_server=False)
+        assert [client.shake_hands(), node.shake_hands(), client.shake_hands(), node.shake_hands()] == [0, 0, 1, 1]
+        with pytest.raises(TlsError, match="asks for new keys again and again"):
+            client.recv_into(memoryview(bytearray(2**18)))
+
+
+def test_records_are_counted_however_they_are_cut() -> None:
+    """And no more than some are gone through at once."""
+    sizes = [17 + 37 * number % 300 for number in range(1000)]
+    stream = b"".join(b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes)
+    for step in (1, 2, 4, 5, 7, 64, 333, 4096, len(stream)):
+        records = Records()
+        for at in range(0, len(stream), step):
+            chunk, start = memoryview(stream)[at : at + step], 0
+            while start < len(chunk):
+                before = records.begun
+                start = records.end_of_piece(chunk, start, len(chunk))
+                assert records.begun <= before + RECORDS_AT_ONCE_MAX
+        assert records.begun == len(sizes), step

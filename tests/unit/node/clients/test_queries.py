@@ -1,0 +1,45 @@
+"""What a query does wrong is its answer, and nothing of it is left behind in the node."""
+
+from __future__ import annotations
+
+import decimal
+import sys
+
+import pytest
+
+from replog.apply.applier import Applier
+from replog.node.clients.queries import answer_query
+from replog.state_machine import StateView
+from replog.storage.state.memory_store import MemoryStateStore
+from tests.unit.apply.running import Machine
+
+
+class Careless(Machine):
+    """Sets what is everybody's, to what is of no use to anybody else."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda state, command: b"")
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        decimal.getcontext().prec = 2
+        for limit in range(1, 1_000):
+            try:
+                sys.setrecursionlimit(limit)
+                break
+            except RecursionError:
+                pass
+        if request == b"fail":
+            raise ValueError("as asked")
+        return b"done"
+
+
+@pytest.mark.parametrize(("request_", "answer"), [(b"", b"done"), (b"fail", b"ValueError: as asked")])
+def test_a_query_leaves_nothing_behind(request_: bytes, answer: bytes) -> None:
+    """With hardly any stack left the event loop would end, and with it the node."""
+    applier = Applier(Careless(), MemoryStateStore())
+    before = sys.getrecursionlimit(), decimal.getcontext().prec
+    try:
+        assert answer_query(applier, request_) == (answer, request_ == b"fail")
+        assert (sys.getrecursionlimit(), decimal.getcontext().prec) == before
+    finally:
+        sys.setrecursionlimit(before[0])

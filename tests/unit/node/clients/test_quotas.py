@@ -1,0 +1,307 @@
+"""What one client may take of a node, and that the others have theirs."""
+
+from __future__ import annotations
+
+import itertools
+
+import msgspec
+import pytest
+
+from replog.apply.outcomes import Replies, SubmissionRefused
+from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.node.clients.fair_queue import TURN_COST, FairQueue
+from replog.node.clients.quotas import BURST_S, MemoryQuota, Rates
+from replog.node.interface.events import ClientMessages
+from replog.wire.client_messages import (
+    ChangeMembersRequest,
+    ClientMessage,
+    Ping,
+    Query,
+    QueryAnswers,
+    QueryRefused,
+    StatusRequest,
+    Submit,
+)
+from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
+
+
+@pytest.mark.parametrize("count", [1, 2, 5])
+def test_nobody_keeps_more_than_is_free(count: int) -> None:
+    """One may have half of all, two a third each; there is room for who comes later, and all of it is let go."""
+    kept = MemoryQuota(1_200, 1_200)
+    for client in itertools.cycle(range(count)):
+        if kept.is_too_much(client):
+            break
+        kept.add(client, 1)
+    assert kept.bytes == pytest.approx(count * 1_200 / (count + 1), abs=count + 1)
+    assert not kept.is_too_much(count)
+    for client, held in list(kept._bytes_of.items()):
+        kept.add(client, -held)
+    assert (kept.bytes, kept._bytes_of) == (0, {})
+
+
+def test_who_has_nothing_here_is_let_in() -> None:
+    """Even where one frame was more than there was room for."""
+    kept = MemoryQuota(1_000, 10)
+    kept.add("flood", 5_000)
+    assert kept.is_too_much("flood")
+    assert not kept.is_too_much("shop")
+    kept.add("shop", 1)
+    assert kept.is_too_much("shop")
+
+
+def test_a_small_submission_counts_as_one_of_so_many() -> None:
+    """Else memory would be full of what surrounds it."""
+    assert [MemoryQuota(1_000, 10).weight(size) for size in (0, 100, 101)] == [100, 100, 101]
+
+
+# --- turns ---
+
+
+def test_everybody_takes_as_much_as_the_others() -> None:
+    """Whether it comes in large pieces or small ones, and however much one has brought."""
+    turns: FairQueue[tuple[str, int]] = FairQueue()
+    for who, cost, count in (("large", 10 * TURN_COST, 1_000), ("small", 100, 100_000), ("middle", 5_000, 10_000)):
+        for _ in range(count):
+            turns.put(who, (who, cost), cost)
+    taken = dict.fromkeys(("large", "small", "middle"), 0)
+    for _ in range(50_000):
+        who, cost = turns.take()
+        taken[who] += cost
+    assert max(taken.values()) - min(taken.values()) <= 11 * TURN_COST
+
+
+def test_who_comes_and_owes_nothing_is_next() -> None:
+    """Behind no queue; and nobody who takes much is next for having gone and come again."""
+    turns: FairQueue[str] = FairQueue()
+    for _ in range(100):
+        turns.put("flood", "flood", TURN_COST)
+        turns.put("other flood", "flood", TURN_COST)
+    turns.take()
+    turns.put("newcomer", "newcomer", 10 * TURN_COST)
+    assert turns.take() == "newcomer"
+    turns.put("newcomer", "again", 1)
+    assert [turns.take() for _ in range(30)].index("again") > 10
+    while turns.count:
+        turns.take()
+    assert not turns._lines
+
+
+def test_who_brings_little_beside_much_is_seen() -> None:
+    """Not where all bring the same, and not the one who is alone."""
+    turns: FairQueue[str] = FairQueue()
+    assert not turns.is_flooded
+    for _ in range(100):
+        turns.put("flood", "flood", TURN_COST)
+    assert not turns.is_flooded
+    turns.put("small", "small", 100)
+    assert turns.is_flooded
+    assert turns.take() == "small"
+    assert not turns.is_flooded
+    for _ in range(90):
+        turns.put("other flood", "flood", TURN_COST)
+    assert not turns.is_flooded
+
+
+def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> None:
+    """And counts once, however often the others' turn comes in between."""
+    turns: FairQueue[str] = FairQueue()
+    for who in ("one", "other"):
+        for number in range(3):
+            turns.put(who, f"{who} {number}", TURN_COST)
+    first = turns.take()
+    whose = first.split()[0]
+    for _ in range(5):
+        turns.put_back(whose, first, TURN_COST)
+        taken = turns.take()
+        assert taken.split()[0] != whose
+        turns.put_back(taken.split()[0], taken, TURN_COST)
+        assert turns.take() == first
+    assert turns.count == 5
+
+
+# --- rates ---
+
+
+def test_a_tenant_has_its_rate_and_a_seconds_worth_at_once() -> None:
+    """In commands and in bytes, whichever is used up first; another tenant has his own."""
+    rates = Rates(1_000, 50_000)
+    now_s, taken = 10.0, 0
+    while now_s < 20.0:
+        taken += 10 * rates.take("shop", 10, 1, now_s)
+        now_s += 0.001
+    assert taken == pytest.approx(1_000 * (10 + BURST_S), rel=0.02)
+    assert rates.debt_s("shop", now_s) > 0
+    assert rates.take("other", 1, 10_000_000, now_s)
+    assert not rates.take("other", 1, 1, now_s + 100)
+    assert rates.debt_s("other", now_s) == pytest.approx(200 - BURST_S / 2)
+    assert rates.take("other", 1, 1, now_s + 200)
+    assert not rates.debt_s("nobody", now_s)
+
+
+def test_tenants_that_owe_nothing_are_forgotten() -> None:
+    """A million names take no memory."""
+    rates = Rates(1_000, 0)
+    for number in range(20_000):
+        rates.take(number, 1, 0, float(number))
+    assert len(rates._full_at_s) <= 4_096
+
+
+# --- in a node ---
+
+
+class Writer:
+    """A client that has a session at the leader."""
+
+    def __init__(self, cluster: Drivers, leader: DrivenNode, name: str) -> None:
+        self.link: NearLink = leader.meet(name)
+        self._leader = leader
+        self._secret = name.encode().ljust(16)[:16]
+        self._key = session_key(self._secret, name)
+        self._next = 1
+        self._say(Submit(0, msgspec.msgpack.encode(OpenSession(self._key)), self._secret))
+        cluster.until(lambda: bool(self.link.heard))
+        self._session: int = self.link.heard[0].session  # type: ignore[union-attr]
+
+    def _say(self, *messages: Submit) -> None:
+        self._leader.driver.put(ClientMessages(self.link.number, list(messages)))
+
+    def submit(self, count: int, payload: bytes = b"a") -> None:
+        commands = Commands(self._session, self._next, self._next, [payload] * count, self._key)
+        self._next += count
+        self._say(Submit(self._session, msgspec.msgpack.encode(commands), self._secret))
+
+    @property
+    def slots(self) -> list[int]:
+        """Where its commands stand in the log."""
+        return [told.slot for told in self.link.heard if isinstance(told, Replies)]
+
+
+def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
+    """Ten thousand submissions wait when it comes, and it is in one of the next slots; all of them are done."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    flood, other = Writer(cluster, leader, "client/flood"), Writer(cluster, leader, "client/shop")
+    for _ in range(1_000):
+        flood.submit(10, bytes(2_000))
+    while len(flood.slots) < 3:
+        for node in cluster.nodes:
+            node.turn()
+    before = leader.driver.replica.chosen_through
+    other.submit(1)
+    cluster.settle()
+    assert len(flood.slots) > 10
+    assert other.slots[0] <= before + 4
+    assert leader.driver.serving._kept.bytes == 0
+    assert leader.driver.applier.commands_applied == 10_001
+
+
+def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
+    """Reads have turns, too."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    flood, other = leader.meet("client/flood"), leader.meet("client/shop")
+    order: list[str] = []
+    leader.driver.clients.reads._speaker.say = lambda link, message, _weight=0: order.append(  # type: ignore[method-assign]
+        "other" if link is other else "flood"
+    )
+    leader.driver.put(ClientMessages(flood.number, [Query(number, True, [b"total"] * 100) for number in range(1_000)]))
+    leader.driver.put(ClientMessages(other.number, [Query(1, True, [b"total"])]))
+    cluster.settle()
+    assert len(order) == 1_001
+    assert order.index("other") < 10
+
+
+def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
+    """Of two who ask as often, neither is done long before the other."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    order: list[str] = []
+    leader.driver.clients.reads._speaker.say = lambda link, _message, _weight=0: order.append(  # type: ignore[method-assign]
+        link.peer_address
+    )
+    for requests in ([], [b"a"]):
+        link = leader.meet("client/" + "shop" * len(requests))
+        leader.driver.put(ClientMessages(link.number, [Query(number, True, requests) for number in range(250)]))
+    cluster.settle()
+    assert len(order) == 500
+    assert len({*order[:200]}) == 2
+
+
+def test_a_read_without_requests_counts_as_one() -> None:
+    """The rate is for whatever is answered."""
+    cluster = Drivers(tenant_commands_per_s_max=100)
+    leader = cluster.leader()
+    greedy = leader.meet("client/greedy")
+    leader.driver.put(ClientMessages(greedy.number, [Query(number, True, []) for number in range(1_000)]))
+    cluster.settle()
+    assert sum(isinstance(told, QueryAnswers) for told in greedy.heard) <= 101
+
+
+def test_many_links_of_one_name_have_one_turn() -> None:
+    """Nobody waits for a piece of each, whether they may ask what they ask or not."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    flood = [leader.meet("client/nobody", frozenset()) for _ in range(50)]
+    other = leader.meet("client/shop")
+    order: list[object] = []
+    leader.driver.clients.say = lambda link, _message, _weight=0: order.append(link)  # type: ignore[method-assign]
+    for _ in range(2):
+        for link in flood:
+            leader.driver.put(ClientMessages(link.number, [Query(0, True, []), Ping(0)] * 128))
+        leader.driver.put(ClientMessages(other.number, [Ping(7)]))
+    cluster.settle()
+    assert len(order) == 2 * (50 * 256 + 1)
+    assert max(place for place, link in enumerate(order) if link is other) <= 2 * 256
+
+
+@pytest.mark.parametrize(
+    "message",
+    [Ping(1), Query(0, True, []), Query(0, False, [b""]), StatusRequest(1), ChangeMembersRequest(1, (), (), 0, ())],
+    ids=str,
+)
+def test_whatever_waits_takes_room(message: ClientMessage) -> None:
+    """Of its sender, over all his links; who has no role is heard no longer than others."""
+    cluster = Drivers(inbox_submissions_max=1_000)
+    leader = cluster.leader()
+    one, same, other = (leader.meet(name, frozenset()) for name in ("client/nobody", "client/nobody", "client/shop"))
+    cluster.settle()
+    serving = leader.driver.serving
+    leader.driver.put(ClientMessages(one.number, [message] * 501))
+    held = [serving.held_up_s(link.number, cluster.clock.now_s) > 0 for link in (one, same, other)]
+    assert held == [True, True, False]
+    cluster.settle()
+    assert serving._kept.bytes == 0
+    assert not serving.held_up_s(one.number, cluster.clock.now_s)
+
+
+def test_reads_of_nothing_take_room_until_they_are_answered() -> None:
+    """They are taken in faster than they are answered."""
+    cluster = Drivers(inbox_submissions_max=1_000)
+    leader = cluster.leader()
+    for node in cluster.nodes:
+        node.is_alone = True  # nothing is confirmed
+    leader.ask(*[Query(0, False, [])] * 501)
+    leader.turn()
+    assert leader.driver.serving.held_up_s(leader.link.number, cluster.clock.now_s)
+
+
+def test_what_is_above_its_rate_is_refused_as_overload() -> None:
+    """Which clients know: they wait and ask again. A client of another name notices nothing."""
+    cluster = Drivers(tenant_commands_per_s_max=100)
+    leader = cluster.leader()
+    greedy, other = Writer(cluster, leader, "client/greedy"), Writer(cluster, leader, "client/shop")
+    for writer in (greedy, greedy, greedy, other):
+        writer.submit(60)
+    for link in (greedy.link, other.link):
+        leader.driver.put(ClientMessages(link.number, [Query(1, True, [b"total"])]))
+    cluster.settle()
+    refused = [told for told in greedy.link.heard if isinstance(told, SubmissionRefused)]
+    assert [(told.first_sequence, told.code) for told in refused] == [(121, "overloaded")]
+    assert "client/greedy asks for more than tenant_commands_per_s_max" in refused[0].reason
+    assert [told.code for told in greedy.link.heard if isinstance(told, QueryRefused)] == ["overloaded"]
+    assert {type(told) for told in other.link.heard[1:]} == {Replies, QueryAnswers}
+    assert leader.driver.serving.held_up_s(greedy.link.number, cluster.clock.now_s) > 0
+    assert leader.driver.serving.held_up_s(other.link.number, cluster.clock.now_s + 1) == 0
+    cluster.clock.now_s += 5
+    assert leader.driver.serving.held_up_s(greedy.link.number, cluster.clock.now_s) == 0

@@ -1,0 +1,126 @@
+"""A follower for whose state nobody waits applies several slots in a row; whoever comes to wait ends that."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import pytest
+
+from replog.node.driver.apply_queue import GATHERED_BYTES_MAX, SHORT_TURN_S
+from replog.node.interface.events import ClientClosed, ClientMessages, PeerClosed, SlotAwaited, StopApplying
+from replog.node.settings import NodeOptions
+from replog.state_machine import Command, State
+from replog.wire.client_messages import Query, QueryAnswers
+from tests.unit.node.drivers import Clock, Drivers
+from tests.unit.node.machines import Ledger
+
+GATHER_S = NodeOptions().gather_s
+
+
+class TimedLedger(Ledger):
+    """A command takes ``takes_s``."""
+
+    takes_s = 0.0
+
+    def __init__(self, clock: Clock) -> None:
+        super().__init__()
+        self._clock = clock
+
+    def apply(self, state: State, command: Command) -> bytes:
+        self._clock.now_s += self.takes_s
+        return super().apply(state, command)
+
+
+class Stream:
+    """Six commands, each behind the answer to the one before and all at one moment; a follower without a client."""
+
+    def __init__(self, payload: bytes = b"x", **node: Any) -> None:
+        self.cluster = Drivers(machine=TimedLedger, thrift_s=0.0, **node)
+        self.leader = self.cluster.leader()
+        self.follower = next(one for one in self.cluster.nodes if one is not self.leader)
+        self.driver = self.follower.driver
+        self.driver.put(ClientClosed(self.follower.link.number))
+        for _ in range(6):
+            self.leader.submit(payload)
+            self.cluster.settle()
+
+    @property
+    def gathered(self) -> int:
+        return self.driver.replica.chosen_through - self.driver.applied_through
+
+
+@pytest.mark.parametrize(("gather_s", "within_s"), [(GATHER_S, 1.51 * GATHER_S), (1000.0, 0.1)])
+def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float, within_s: float) -> None:
+    """Within a heartbeat, whatever is set."""
+    stream = Stream(gather_s=gather_s)
+    assert stream.gathered >= 5
+    due_s = stream.driver.applying.deadline_s
+    assert stream.driver.deadline_s <= due_s <= stream.cluster.clock.now_s + within_s
+    stream.cluster.clock.now_s = due_s
+    stream.follower.turn()
+    assert (stream.gathered, stream.driver.applying.deadline_s) == (0, math.inf)
+
+
+def test_it_can_be_switched_off() -> None:
+    """Then each slot is applied in the turn that releases it."""
+    assert Stream(gather_s=0.0).gathered == 0
+
+
+def test_large_slots_do_not_gather() -> None:
+    """There is nothing to gain, and memory to lose."""
+    assert Stream(b"x" * GATHERED_BYTES_MAX).gathered == 0
+
+
+def test_a_client_that_comes_reads_what_had_gathered() -> None:
+    """Its first stale read already, where commands are quick."""
+    stream = Stream()
+    link = stream.follower.meet("")
+    stream.driver.put(ClientMessages(link.number, [Query(1, True, [b""])]))
+    stream.follower.turn()
+    (answers,) = [message for message in link.heard if isinstance(message, QueryAnswers)]
+    assert answers.applied_through == stream.driver.replica.chosen_through
+
+
+def test_so_does_the_program_that_the_replica_lives_in() -> None:
+    """It has no link that would say when it is done: nothing gathers there again."""
+    stream = Stream()
+    stream.driver.put(SlotAwaited())
+    stream.follower.turn()
+    assert stream.gathered == 0
+    stream.leader.submit(b"x")
+    stream.cluster.settle()
+    assert stream.gathered == 0
+
+
+@pytest.mark.parametrize("takes_s", [0.0, 1.1 * SHORT_TURN_S])
+def test_a_clean_stop_leaves_nothing_of_it_to_the_next_start(monkeypatch: pytest.MonkeyPatch, takes_s: float) -> None:
+    """Also where a flush begins between two turns of it. What is chosen later is left, or a busy node never stops."""
+    stream = Stream(flush_interval_s=5.0)
+    monkeypatch.setattr(TimedLedger, "takes_s", takes_s)
+    chosen_through = stream.driver.replica.chosen_through
+    stream.driver.put(StopApplying())
+    stream.leader.submit(b"x")
+    stream.cluster.settle()
+    assert stream.follower.store.durable_through == chosen_through < stream.driver.replica.chosen_through
+
+
+def test_who_loses_its_leader_applies_at_once() -> None:
+    """It may be the next one."""
+    stream = Stream()
+    stream.driver.put(PeerClosed(stream.leader.number))
+    stream.follower.turn()
+    assert stream.gathered == 0
+
+
+def test_slow_commands_that_have_gathered_leave_room_for_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A turn is over after one of them, and the next is due at once."""
+    stream = Stream()
+    monkeypatch.setattr(TimedLedger, "takes_s", 1.1 * SHORT_TURN_S)
+    before = stream.gathered
+    stream.cluster.clock.now_s += GATHER_S
+    stream.follower.turn()
+    assert stream.gathered >= before - 2  # the first may be the session's opening
+    while stream.driver.is_due:
+        stream.follower.turn()
+    assert stream.gathered == 0

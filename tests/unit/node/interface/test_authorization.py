@@ -1,0 +1,377 @@
+"""Who may ask what of a node, and whose a session is: the same at every node, and told in a sentence."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, get_args
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+import replog
+from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
+from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
+from replog.net.link import Link
+from replog.node.driver import peer_handler
+from replog.node.driver.peer_handler import why_impossible
+from replog.node.interface.authorization import ALL_ROLES, GIVEN, ROLE_OF, Role, Rules, roles_of, rules_checked
+from replog.node.interface.events import ChangeMembers, ClientMessages
+from replog.node.runtime import handshake
+from replog.node.transport import transport
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Member as Described
+from replog.paxos.messages import Message
+from replog.wire.client_messages import (
+    NOT_ALLOWED,
+    ChangeMembersAnswer,
+    ChangeMembersRequest,
+    ClientMessage,
+    FetchState,
+    Follow,
+    NodeMessage,
+    NoteSafe,
+    Ping,
+    Pong,
+    Query,
+    QueryRefused,
+    RequestRefused,
+    Status,
+    StatusRequest,
+    Submit,
+    TransferRequest,
+)
+from replog.wire.codec import Hello
+from replog.wire.principal import ANONYMOUS, Principal
+from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, NearLink
+from tests.unit.node.stage import Member, stage
+from tests.unit.node.transport.test_transport import say_hello
+from tests.unit.wire.samples import CLIENT_MESSAGES
+
+READ, WRITE, BACKUP, ADMIN, PEER = Role.READ, Role.WRITE, Role.BACKUP, Role.ADMIN, Role.PEER
+SHOP = "client/shop"
+
+
+# --- the table ---
+
+
+def test_every_kind_of_message_has_its_role() -> None:
+    """One that is added and not thought of is refused; this test says that it was not thought of."""
+    expected = {
+        Submit: WRITE,
+        Query: READ,
+        Follow: READ,
+        StatusRequest: READ,
+        FetchState: BACKUP,
+        NoteSafe: BACKUP,
+        TransferRequest: ADMIN,
+        ChangeMembersRequest: ADMIN,
+        Ping: Role.ANYBODY,
+    }
+    assert expected.keys() == set(get_args(ClientMessage))
+    assert expected | dict.fromkeys(get_args(Message), PEER) == ROLE_OF
+
+
+@pytest.mark.parametrize(
+    ("principal", "rules", "roles"),
+    [
+        (ANONYMOUS, {}, set(ALL_ROLES)),
+        (Principal("client", "shop"), {}, {READ, WRITE}),
+        (Principal("client", "admin"), {}, set(GIVEN)),
+        (Principal("node", "n1"), {}, set(ALL_ROLES)),
+        (Principal("node", "n1"), {"client/*": ["read"]}, set(ALL_ROLES)),
+        (ANONYMOUS, {"client/*": ["read"]}, {PEER}),
+        (ANONYMOUS, {"anonymous": ["read"]}, {READ, PEER}),
+        (Principal("client", "shop-1"), {"client/shop-*": ["read"], "client/*-1": ["write"]}, {READ, WRITE}),
+        (Principal("client", "other"), {"client/shop-*": ["read"]}, set()),
+        (Principal("client", "anonymous"), {"anonymous": ["read"]}, set()),
+        (Principal("client", "Shop"), {"client/shop": ["read"]}, set()),
+    ],
+)
+def test_roles_follow_from_who_somebody_is_proved_to_be(
+    principal: Principal, rules: dict[str, Any], roles: set[Role]
+) -> None:
+    """Deny by default, once anything is said; nobody is made a node by a rule, and no rule refuses a node anything."""
+    assert roles_of(principal, rules_checked(rules)) == roles
+
+
+@pytest.mark.parametrize(
+    ("rules", "problem"),
+    [
+        ({"client/x": ["peer"]}, "'client/x' has the role 'peer'; there are read, write, backup, admin"),
+        ({"client/x": "read"}, 'roles are a list, like ["read", "write"]'),
+        ({"client/x": 3}, "roles are a list"),
+        ({"node/n1": ["read"]}, "a node may do everything"),
+        ({"shop": ["read"]}, 'write "client/NAME"'),
+        ({"client/": ["read"]}, 'write "client/NAME"'),
+    ],
+)
+def test_a_rule_that_can_not_be_meant_is_named(rules: dict[str, Any], problem: str) -> None:
+    """In a program as in a file."""
+    with pytest.raises(ValueError, match=problem.replace("[", r"\[")):
+        rules_checked(rules)
+
+
+# --- what is refused ---
+
+
+def ask(node: DrivenNode, link: NearLink, *messages: ClientMessage) -> None:
+    node.driver.put(ClientMessages(link.number, list(messages)))
+
+
+@pytest.mark.parametrize("message", CLIENT_MESSAGES, ids=lambda message: type(message).__name__)
+def test_who_has_no_role_is_told_so_and_nothing_is_done(message: ClientMessage) -> None:
+    """Each kind has an answer with a sentence; the link stays, and whoever has the role is served."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    link = leader.meet(SHOP, frozenset())
+    ask(leader, link, message, Ping(7))
+    cluster.settle()
+    *refused, pong = link.heard
+    assert (pong, link.is_closed) == (Pong(7), False)
+    if isinstance(message, Ping):
+        assert refused == [Pong(message.nonce)]
+        return
+    (answer,) = refused
+    assert isinstance(answer, SubmissionRefused | QueryRefused | RequestRefused)
+    assert answer.code == NOT_ALLOWED
+    assert answer.reason.startswith("client/shop lacks the role ")
+    leader.open_session()
+    assert leader.is_leading
+    assert leader.driver.applier.sessions_open == 1
+
+
+def test_what_is_refused_again_and_again_is_told_once_a_second() -> None:
+    """Each has its answer; a line for each would cost the node more than all the rest."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    link = leader.meet(SHOP, frozenset())
+    with capture_logs() as lines:
+        for _ in range(3):
+            ask(leader, link, *[Query(0, True, [])] * 100, StatusRequest(1))
+            cluster.settle()
+        cluster.clock.now_s += 1
+        ask(leader, link, Query(0, True, []))
+        cluster.settle()
+    assert len(link.heard) == 304
+    assert [line["what"] for line in lines if line["event"] == "audit_refused"] == ["Query", "StatusRequest", "Query"]
+
+
+def test_what_a_node_heard_of_others_is_for_nodes() -> None:
+    """Its status is for whoever may read."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    peer, reader = leader.meet("", frozenset({PEER})), leader.meet(SHOP, frozenset({READ}))
+    for link in (peer, reader):
+        ask(leader, link, StatusRequest(1), StatusRequest(2, "memory"))
+    cluster.settle()
+    assert [(type(heard), heard.request) for heard in peer.heard] == [(RequestRefused, 1), (Status, 2)]
+    assert [(type(heard), heard.request) for heard in reader.heard] == [(RequestRefused, 2), (Status, 1)]
+    assert reader.heard[0].reason == "client/shop lacks the role peer, which a node's certificate gives"
+
+
+def test_a_change_that_is_only_tried_is_a_question() -> None:
+    """So whoever may read learns from the leader who belongs."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    link = leader.meet(SHOP, frozenset({READ}))
+    ask(leader, link, ChangeMembersRequest(1, (), is_dry_run=True), ChangeMembersRequest(2, ()))
+    cluster.settle()
+    refused, answer = link.heard
+    assert isinstance(answer, ChangeMembersAnswer)
+    assert isinstance(refused, RequestRefused)
+
+
+@pytest.mark.parametrize(
+    "member",
+    [Described(NodeId(4), "ü"), Described(NodeId(4), "a" * 321), Described(NodeId(2**32 - 1)), Described(NodeId(0))],
+)
+def test_members_that_there_can_not_be_are_looked_at_behind_the_role(
+    member: Described, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Who may ask is told what is wrong with them, and keeps his link; for who may not they cost nothing."""
+    looked_at: list[ChangeMembers] = []
+
+    def look(asked: ChangeMembers) -> str:
+        looked_at.append(asked)
+        return why_impossible(asked)
+
+    monkeypatch.setattr(peer_handler, "why_impossible", look)
+    cluster = Drivers()
+    leader = cluster.leader()
+    asked = ChangeMembersRequest(1, (NodeId(1), NodeId(2), NodeId(3)), described=(member,))
+    stranger, admin = leader.meet(SHOP, frozenset({READ})), leader.meet(SHOP)
+    ask(leader, stranger, asked)
+    cluster.settle()
+    assert (type(stranger.heard[0]), looked_at) == (RequestRefused, [])
+    ask(leader, admin, asked)
+    cluster.settle()
+    (answer,) = admin.heard
+    assert isinstance(answer, ChangeMembersAnswer)
+    assert (answer.code, bool(answer.reason), answer.may_pass, admin.is_closed) == ("impossible", True, False, False)
+
+
+# --- whose a session is ---
+
+
+class Holder:
+    """A client with a secret and a name, at whatever node it likes."""
+
+    def __init__(self, name: str, secret: bytes = SECRET) -> None:
+        self.name, self.secret = name, secret
+        self.key = session_key(secret, name)
+        self.links: dict[int, NearLink] = {}
+
+    def at(self, node: DrivenNode) -> NearLink:
+        if node.number not in self.links:
+            self.links[node.number] = node.meet(self.name)
+        return self.links[node.number]
+
+    def open(self, cluster: Drivers, node: DrivenNode) -> int:
+        link = self.at(node)
+        ask(node, link, Submit(0, msgspec.msgpack.encode(OpenSession(self.key)), self.secret))
+        cluster.until(lambda: any(isinstance(told, SessionOpened) for told in link.heard))
+        return next(told.session for told in link.heard if isinstance(told, SessionOpened))
+
+
+def command(session: int, number: int, key: bytes, secret: bytes) -> Submit:
+    return Submit(session, msgspec.msgpack.encode(Commands(session, number, number, [b"a"], key)), secret)
+
+
+def test_a_session_is_of_no_use_under_another_name() -> None:
+    """Not with its secret, not at the node that opened it, and not at another one that leads later; its holder goes
+    on everywhere."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    holder, thief = Holder(SHOP), Holder("client/thief")
+    session = holder.open(cluster, leader)
+    for node in (leader, *(other for other in cluster.nodes if other is not leader)):
+        if not node.is_leading:
+            leader.driver.replica.transfer_leadership(node.number)
+            cluster.until(lambda node=node: node.is_leading)
+            leader = node
+        number = len(holder.links)
+        for name in ("client/thief", ""):
+            link = node.meet(name)
+            ask(node, link, command(session, number, holder.key, SECRET), command(session, number, thief.key, SECRET))
+            cluster.settle()
+            assert {told.code for told in link.heard if isinstance(told, SubmissionRefused)} == {"not_yours"}
+            assert not [told for told in link.heard if isinstance(told, Replies)]
+        link = holder.at(node)
+        ask(node, link, command(session, len(holder.links), holder.key, SECRET))
+        cluster.until(lambda link=link: any(isinstance(told, Replies) for told in link.heard))
+    assert leader.driver.applier.commands_applied == 3
+
+
+def test_a_session_without_a_name_is_of_whoever_holds_its_secret() -> None:
+    """So a client that gets a certificate while the cluster is changed to TLS goes on."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    session = Holder("").open(cluster, leader)
+    link = leader.meet(SHOP)
+    ask(leader, link, command(session, 1, session_key(SECRET), SECRET))
+    cluster.until(lambda: any(isinstance(told, Replies) for told in link.heard))
+
+
+def test_who_may_not_write_any_more_can_end_his_session() -> None:
+    """Else he would never learn what became of his last command. What there is not to be ended comes into no log."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    session = Holder(SHOP).open(cluster, leader)
+    link, key = leader.meet(SHOP, frozenset({READ})), session_key(SECRET, SHOP)
+
+    def close(number: int) -> NodeMessage:
+        ask(leader, link, Submit(number, msgspec.msgpack.encode(CloseSession(number, key)), SECRET))
+        heard = len(link.heard)
+        cluster.until(lambda: len(link.heard) > heard)
+        return link.heard[-1]
+
+    assert close(session) == SessionGone(session)
+    assert leader.driver.applier.sessions_open == 1
+    chosen_through = leader.driver.replica.chosen_through
+    assert close(session) == SessionGone(session)
+    assert isinstance(refused := close(2**62), SubmissionRefused)
+    assert (refused.code, leader.driver.replica.chosen_through) == (NOT_ALLOWED, chosen_through)
+
+
+def test_a_frame_that_is_played_again_does_nothing() -> None:
+    """Not by who recorded it, under his name, and not over the link of its sender: it runs once."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    holder = Holder(SHOP)
+    frame = command(holder.open(cluster, leader), 1, holder.key, SECRET)
+    for link in (holder.at(leader), leader.meet("client/thief"), holder.at(leader)):
+        ask(leader, link, frame)
+        cluster.settle()
+    assert leader.driver.applier.commands_applied == 1
+
+
+# --- over real links ---
+
+
+@pytest.fixture
+def proved(monkeypatch: pytest.MonkeyPatch) -> list[Principal]:
+    """Who every stranger is at whose link a node looks next, as if a certificate had said it."""
+    who = [ANONYMOUS]
+
+    class Proved(Link):
+        def __init__(self, *arguments: Any, **named: Any) -> None:
+            super().__init__(*arguments, **named)
+            self.principal = who[0]
+
+    monkeypatch.setattr(transport, "Link", Proved)
+    monkeypatch.setattr(handshake, "is_encrypted", lambda _config: True)
+    return who
+
+
+def allow(member: Member, rules: Rules) -> None:
+    """What its configuration would say."""
+    member.node.config.access.update(rules)
+
+
+async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: Path, proved: list[Principal]) -> None:
+    """For each thing that a program can ask; what it may do goes on beside it."""
+    async with stage(tmp_path, count=1) as cluster:
+        allow(cluster[1], {SHOP: frozenset({READ}), "client/clerk": frozenset({WRITE})})
+        proved[0] = Principal("client", "shop")
+        async with cluster.client() as client:
+            assert await client.query(b"total") == b"0"
+            assert (await client.members()).voters == ("n1",)
+            for refused in (client.submit(b"a"), client.submit_many([b"a", b"b"]), client.transfer_leadership()):
+                with pytest.raises(replog.NotAllowed, match="client/shop lacks the role"):
+                    await refused
+            with pytest.raises(replog.NotAllowed, match="client/shop lacks the role admin"):
+                await client.change_members(["n1"], ["n2"], addresses={"n2": "127.0.0.1:1"})
+            assert await client.query(b"total") == b"0"
+        proved[0] = Principal("client", "clerk")
+        async with cluster.client() as client:
+            assert (await client.submit(b"a")).reply == b"1"
+            assert client._traffic.session.identity.key == session_key(
+                client._traffic.session.identity.secret, "client/clerk"
+            )
+            for refused in (client.query(b"total"), client.status(), anext(client.follow())):
+                with pytest.raises(replog.NotAllowed, match="client/clerk lacks the role read"):
+                    await refused
+            for refused in (replog.ask_status(cluster[1].address), replog.ask_query(cluster[1].address, b"total")):
+                with pytest.raises(replog.NotAllowed, match="client/clerk lacks the role read"):
+                    await refused
+
+
+async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved: list[Principal]) -> None:
+    """Whatever it says in its greeting, and whatever rules there are; another node's name is none of its own."""
+    async with stage(tmp_path) as cluster:
+        leader = await cluster.leader()
+        own = leader.node.identity
+        for principal, reason in (
+            (Principal("client", "admin"), "its certificate is client/admin's, not node/n2's"),
+            (Principal("node", "n3"), "its certificate is node/n3's, not node/n2's"),
+        ):
+            proved[0] = principal
+            link, welcome = await say_hello(leader, Hello(own.cluster, 2, bytes(16)))
+            assert reason in welcome.refusal
+            link.close()
+
+
+def test_roles_that_can_be_given_are_not_all() -> None:
+    """What a peer may do, no client may."""
+    assert {PEER} == ALL_ROLES - GIVEN

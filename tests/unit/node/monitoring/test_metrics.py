@@ -1,0 +1,250 @@
+"""What a node shows of itself: metrics as Prometheus reads them, probes, events."""
+
+from __future__ import annotations
+
+import ast
+import errno
+import inspect
+import os
+import re
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from replog.histogram import Histogram
+from replog.node.event_log import EventMemory
+from replog.node.monitoring import metrics as metrics_module
+from replog.node.monitoring import sampler
+from replog.node.monitoring import status as report_module
+from replog.node.monitoring.admin_source import metrics, told
+from replog.node.monitoring.health import live_checks, ready_checks
+from replog.node.monitoring.metrics import METRICS
+from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
+from replog.paxos.effects import LogWrite
+from replog.paxos.replica import ReplicaStatistics
+from replog.storage.log.group_commit import WriterStatistics
+from replog.wire.status import Activity
+from tests.unit.node.stage import DEADLINE_S, Member, eventually, stage
+
+LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
+
+
+def test_names_follow_the_custom() -> None:
+    """Each is there once, begins with whose it is, and has a sentence."""
+    assert len({metric.name for metric in METRICS}) == len(METRICS)
+    assert {metric.name.partition("_")[0] for metric in METRICS} == {"replog", "process"}
+    assert {metric.meaning[-1] for metric in METRICS} == {"."}
+
+
+def test_whatever_the_core_and_the_log_count_is_told() -> None:
+    """In the metrics, or in what a node reports: a count that nobody can read helps nobody."""
+    modules = (ast.parse(inspect.getsource(module)) for module in (metrics_module, report_module))
+    read = {node.attr for module in modules for node in ast.walk(module) if isinstance(node, ast.Attribute)}
+    assert {*ReplicaStatistics.__struct_fields__, *WriterStatistics.__struct_fields__} <= read
+
+
+async def test_every_metric_is_there_and_readable(tmp_path: Path) -> None:
+    """On the node that leads and on one that follows; what was done is counted."""
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        await client.submit_many([b"a", b"b"])
+        await client.query(b"a")
+        follower = (await cluster.followers())[0]
+        async with cluster.client(follower.number) as other:
+            await other.query(b"a")  # which it refuses: the leader is asked next
+        for member in cluster.members:
+            text = metrics(member.node)
+            assert {line.split()[2] for line in text.splitlines() if line.startswith("# TYPE")} == {
+                metric.name for metric in METRICS
+            }
+            values = [line for line in text.splitlines() if not line.startswith("#")]
+            assert [line for line in values if not LINE.fullmatch(line)] == []
+        text = metrics((await cluster.leader()).node)
+        assert "replog_is_leader 1\n" in text
+        assert "replog_commands_applied_total 2\n" in text
+        assert 'replog_reads_total{consistency="linearizable"} 2\n' in text
+        assert sample(follower, 'replog_reads_total{consistency="linearizable"}') == 0
+        assert 'replog_submissions_total{outcome="overloaded"} 0\n' in text
+
+
+async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One number is missing, and all others are there."""
+
+    def hidden(name: str, **_: object) -> None:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+
+    async with stage(tmp_path, count=1) as cluster:
+        node = cluster[1].node
+        assert "\nprocess_resident_memory_bytes " in metrics(node)
+        monkeypatch.setattr(metrics_module, "open", hidden, raising=False)
+        text = metrics(node)
+    assert "\nprocess_resident_memory_bytes " not in text
+    assert "\nprocess_cpu_seconds_total " in text
+
+
+async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log and the state may each have one of its own, and either that is full stops the node."""
+    free = {"log": 9, "state": 5, "n1": 7}
+
+    def look(folder: Path) -> SimpleNamespace:
+        return SimpleNamespace(f_bavail=free[folder.name], f_frsize=4096, f_blocks=10 * free[folder.name])
+
+    for name in ("log", "state"):
+        (tmp_path / "n1" / name).mkdir(parents=True)
+    monkeypatch.setattr(os, "statvfs", look)
+    async with stage(tmp_path, count=1) as cluster:
+        await eventually(lambda: cluster[1].node.pulse.disk_free_bytes == 5 * 4096, "it has looked")
+        assert cluster[1].node.pulse.disk_size_bytes == 50 * 4096
+
+
+def test_a_histogram_counts_what_is_below_each_bound() -> None:
+    """Buckets grow up to all, and the sum is exact: averages are differences of it."""
+    held = Histogram()
+    for value_us in (10, 100, 5_000, 10**9):
+        held.add(value_us)
+    lines = exposition([Family("a_seconds", "histogram", "A.", "", {"": held.quantiles()})]).splitlines()[2:]
+    counts = [int(line.split()[1]) for line in lines[: len(BOUNDS_US)]]
+    assert counts == [sum(value < bound for value in (10, 100, 5_000, 10**9)) for bound in BOUNDS_US]
+    assert lines[-3:] == ['a_seconds_bucket{le="+Inf"} 4', "a_seconds_sum 1000.00511", "a_seconds_count 4"]
+
+
+def test_what_a_label_holds_is_data() -> None:
+    """No text ends its line or its quotes."""
+    text = exposition([Family("a", "gauge", "A\nB.", "of", {'"\\\n': 1})])
+    assert text == '# HELP a A\\nB.\n# TYPE a gauge\na{of="\\"\\\\\\n"} 1\n'
+
+
+def sample(member: Member, name: str) -> float:
+    """What a member says of one of its metrics."""
+    return next(float(line.split()[1]) for line in metrics(member.node).splitlines() if line.startswith(f"{name} "))
+
+
+def is_ready(member: Member) -> bool:
+    return not any(check.problem for check in ready_checks(member.node, is_strict=True))
+
+
+async def test_a_node_is_ready_as_long_as_it_can_do_its_part(tmp_path: Path) -> None:
+    """Alone it is alive, and says why it should not be asked; with the others it is ready again."""
+    async with stage(tmp_path) as cluster:
+        member = (await cluster.followers())[0]
+        await eventually(lambda: is_ready(member), "it hears a leader with a quorum")
+        others = [other for other in cluster.members if other is not member]
+        for other in others:
+            await other.crash()
+        await eventually(lambda: any(check.problem for check in ready_checks(member.node)), "it misses a leader")
+        assert {check.name: check.problem for check in ready_checks(member.node)}["leader"] == "it knows of no leader"
+        assert not [check for check in live_checks(member.node) if check.problem]
+        await others[0].start()
+        await eventually(lambda: is_ready(member), "it is ready again")
+
+
+async def test_who_is_gone_falls_behind(tmp_path: Path) -> None:
+    """Its lag is told by what it said last, and grows: that it will need the whole state is known before it is back."""
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        await cluster.linked()  # of who has never answered no lag is told
+        leader, gone = await cluster.leader(), (await cluster.followers())[0]
+        lag = f'replog_peer_lag_slots{{node="n{gone.number}"}}'
+        await eventually(lambda: sample(leader, lag) == 0, "it has said how far it is")
+        await gone.crash()
+        for payload in (b"a", b"b", b"c"):
+            await client.submit(payload)
+        await eventually(lambda: gone.number not in leader.node.replica.peers_heard, "it is missed")
+        assert sample(leader, lag) >= 3
+
+
+async def test_a_quorum_that_votes_for_nothing_is_none(tmp_path: Path) -> None:
+    """Both followers answer heartbeats while their disks hang: no command is answered, and the leader says why."""
+    async with stage(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
+        leader, go_on = await cluster.leader(), threading.Event()
+        for follower in await cluster.followers():
+
+            def write(writes: list[LogWrite], write: Callable[[list[LogWrite]], None] = follower.log.write) -> None:
+                go_on.wait(DEADLINE_S)
+                write(writes)
+
+            follower.log.write = write  # type: ignore[method-assign]
+
+        def problems() -> list[str]:
+            return [check.name for check in ready_checks(leader.node, is_strict=True) if check.problem]
+
+        async with cluster.client() as client, trio.open_nursery() as nursery:
+            try:
+                nursery.start_soon(client.submit, b"a")
+                await eventually(lambda: problems() == ["chosen"], "its proposals wait")
+                assert sample(leader, "replog_oldest_proposal_seconds") > 1
+                assert sample(leader, "replog_oldest_write_seconds") == 0
+                await eventually(
+                    lambda: max(sample(member, "replog_oldest_write_seconds") for member in cluster.members) > 1,
+                    "the followers' writes, which began a moment later, are as old",
+                )
+            finally:
+                go_on.set()
+        await eventually(lambda: is_ready(leader), "they are chosen")
+        await eventually(lambda: sample(leader, "replog_oldest_proposal_seconds") == 0, "the session's end is, too")
+
+
+async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
+    """After some seconds there is a span with the commands in it; its history and all of it can be asked for."""
+    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+        await client.submit_many([b"a", b"b"])
+        node = cluster[1].node
+        with trio.fail_after(10):
+            while node.pulse.activity == Activity():  # noqa: ASYNC110
+                await trio.sleep(0.05)
+        assert (node.pulse.activity.commands, node.pulse.activity.slots) == (2, 3)  # the ballot's first, the session
+        assert node.pulse.log_begins_ms > 0
+        assert "replog_log_oldest_age_seconds " in metrics(node)
+        assert b'"columns":["at_ms"' in told(node, "history")
+        assert b"driver_events" in told(node, "debug")
+
+
+async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that gets slow does not hide behind what it did before, nor is it called slow for ever."""
+    monkeypatch.setattr(sampler, "PULSE_S", 0.02)
+    monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
+    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+        member, write = cluster[1], cluster[1].log.write
+
+        def slow(writes: list[LogWrite]) -> None:
+            time.sleep(0.05)
+            write(writes)
+
+        async def write_until(holds: Callable[[float], bool]) -> float:
+            """Returns the same of all that the disk ever did."""
+            with trio.fail_after(DEADLINE_S):
+                while not holds(member.node.status().sync_p99_ms or 0.0):
+                    await client.submit(b"a")
+            return member.node.log_port.statistics().latencies_us.at(0.99) / 1000
+
+        for _ in range(500):
+            await client.submit(b"a")
+        member.log.write = slow  # type: ignore[method-assign]
+        assert await write_until(lambda p99_ms: p99_ms > 48) < 40
+        for _ in range(12):
+            await client.submit(b"a")
+        member.log.write = write  # type: ignore[method-assign]
+        assert await write_until(lambda p99_ms: p99_ms < 40) > 48
+
+
+def test_events_are_counted_and_kept() -> None:
+    """Each reaches the log as it was told; the newest stand last."""
+    lines: list[tuple[str, dict[str, object]]] = []
+
+    class Log:
+        def info(self, event: str, **facts: object) -> None:
+            lines.append((event, facts))
+
+        warning = info
+
+    memory = EventMemory(Log())
+    for number in range(300):
+        memory.info("became_leader", number=number, what=None)
+    memory.warning("stepped_down")
+    assert lines[0] == ("became_leader", {"number": 0, "what": None})
+    assert memory.counts == {"became_leader": 300, "stepped_down": 1}
+    assert [event.event for event in memory.newest(2)] == ["became_leader", "stepped_down"]
+    assert memory.newest(2)[0].facts == {"number": 299, "what": "None"}

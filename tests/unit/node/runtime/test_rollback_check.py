@@ -1,0 +1,219 @@
+"""What a node does when somebody says that it once had more (P9): it keeps silent until he has answered at home."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio.testing
+from attrs import evolve
+from structlog.testing import capture_logs
+
+from replog.errors import SetBack
+from replog.net.rpc import Answer, ask
+from replog.node.driver.driver import Driver
+from replog.node.driver.peer_handler import PeerHandler
+from replog.node.event_log import SteadyLog
+from replog.node.interface.address_book import Route
+from replog.node.interface.events import Event, PeerOpened, Remembered
+from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, RollbackCheck
+from replog.node.server import log
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.watermark import NO_MEMORY, Watermark
+from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
+from replog.wire.status import NodeStatus, encode_status
+from tests.certificates import cluster_certificates
+from tests.unit.node.drivers import DrivenNode, Drivers
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, stage
+
+N2 = NodeId(2)
+LONG_S = 1e6
+"""Whoever runs for so long has greeted itself."""
+
+
+class Asker:
+    """A node as its recollections see it."""
+
+    def __init__(self, node: DrivenNode) -> None:
+        self.driver: Driver = node.driver
+        self.log = SteadyLog(log)
+        self._node = node
+
+    def put_at_once(self, event: Event) -> None:
+        self.driver.put(event)
+        self._node.turn()
+
+
+def more_than(driver: Driver) -> Watermark:
+    """What somebody says that this node once had."""
+    had = driver.replica.memory
+    return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
+
+
+def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
+    """It votes for nothing, and goes on as soon as it turns out that nothing was forgotten."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    silent, other = (node for node in cluster.nodes if node is not leader)
+    other.is_alone = True
+    silent.driver.put(PeerOpened(other.number, more_than(silent.driver)))
+    cluster.settle()
+    chosen_through = leader.driver.replica.chosen_through
+    leader.submit(b"a")
+    cluster.settle()
+    assert leader.driver.replica.chosen_through == chosen_through
+    assert (silent.driver.replica.is_voting, silent.driver.following.problem) == (
+        False,
+        f"it may have forgotten what n{other.number} heard from it, and asks there",
+    )
+    cluster.clock.now_s += 1.0
+    silent.driver.put(Remembered(other.number, silent.driver.replica.memory, uptime_s=0.0))
+    cluster.settle()
+    assert not silent.driver.replica.is_voting  # it was started again since, and knows nothing of what it said
+    silent.driver.put(Remembered(other.number, silent.driver.replica.memory, LONG_S))
+    cluster.until(lambda: leader.driver.replica.chosen_through > chosen_through)
+    assert (silent.driver.replica.is_voting, silent.driver.following.problem) == (True, "")
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
+    """Its own vote counts as little as any that it gives: a lone voter would go on acknowledging."""
+    cluster = Drivers(count=count)
+    leader = cluster.leader()
+    chosen_through = leader.driver.replica.chosen_through
+    leader.driver.put(PeerOpened(NodeId(9), more_than(leader.driver)))
+    leader.submit(b"a")
+    leader.ask(Query(1, False, [b"total"]))
+    cluster.settle()
+    assert not leader.is_leading
+    assert leader.driver.replica.chosen_through == chosen_through
+    assert leader.heard(NotLeader)
+    assert not leader.heard(QueryAnswers)
+    cluster.clock.now_s += 5.0
+    cluster.settle()
+    assert not leader.is_leading
+    leader.driver.put(Remembered(NodeId(9), leader.driver.following.doubts[NodeId(9)].had, LONG_S))
+    cluster.until_led()
+    assert leader.driver.replica.is_voting
+
+
+def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since() -> None:
+    """Whoever greets first may teach it all that it has forgotten."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    driver = next(node.driver for node in cluster.nodes if node is not leader)
+    following = PeerHandler(driver.replica, {}, driver.following._peers, driver.sending)
+    leader.submit(b"a")
+    cluster.settle()
+    once = driver.replica.memory
+    following.on_opened(PeerOpened(leader.number, once), 1.0)
+    following.on_opened(PeerOpened(leader.number, NO_MEMORY), 2.0)  # it was started again, before anybody answered
+    assert following.doubts
+    with pytest.raises(SetBack, match="its log went to slot"):
+        following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
+
+
+HEARD: dict[str, dict[str, Any]] = {
+    "more slots": {"heard": {"n1": 9}},
+    "a later ballot": {"heard": {"n1": 0}, "promised": {"n1": "9.n3"}},
+    "no more": {"heard": {"n1": 0}, "promised": {"n1": "0.n0"}},
+    "a release that does not say": {},
+}
+
+
+@pytest.mark.parametrize("heard", HEARD)
+async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clock: trio.testing.MockClock) -> None:
+    """At each address that is known. Silence is no answer, nor is that of another node; a person hears of it once."""
+    node = Drivers()[1]
+    node.driver.following.reach.ways[N2] = Route(("left:1", "n2:1"))
+    node.driver.put(PeerOpened(N2, more_than(node.driver)))
+    node.turn()
+    status = NodeStatus(node="n2", cluster_id="", uptime_s=LONG_S, **HEARD[heard])
+    answers = [None, Status(1, b"{"), Status(1, encode_status(evolve(status, node="n3"))), None]
+
+    async def ask(address: str) -> Answer[Status]:
+        assert node.driver.following.doubts
+        if address == "left:1":
+            return answer_from(address, None)
+        assert address == "n2:1"
+        return answer_from(address, answers.pop(0) if answers else Status(1, encode_status(status)))
+
+    ends = heard in ("more slots", "a later ballot")
+    with capture_logs() as lines, trio.move_on_after(5.5 * ASKED_EACH_S):
+        with pytest.raises(ExceptionGroup) if ends else nullcontext() as raised:
+            await RollbackCheck(Asker(node), ask).run()
+        assert raised is None or raised.group_contains(SetBack)
+    assert [(line["peer"], line["reason"]) for line in lines if line["event"] == "memory_doubted"] == [
+        ("n2", "left:1: connection refused; n2:1: connection refused")
+    ]
+    assert not answers
+    assert bool(node.driver.following.doubts) == ends  # a node that ends settles nothing
+
+
+def answer_from(address: str, reply: Status | None) -> Answer[Status]:
+    return Answer(address=address, welcome=None, reply=reply, problem="" if reply else "connection refused")
+
+
+async def nobody_is_asked(address: str) -> Answer[Status]:
+    raise AssertionError(address)
+
+
+async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_clock: trio.testing.MockClock) -> None:
+    """All that the node knew were replaced since the copy of its disk: again and again, but not each time."""
+    node = Drivers()[1]
+    node.driver.put(PeerOpened(NodeId(9), more_than(node.driver)))
+    node.turn()
+    with capture_logs() as lines, trio.move_on_after(1.5 * TOLD_EACH_S):
+        await RollbackCheck(Asker(node), nobody_is_asked).run()
+    assert [(line["peer"], line["reason"], "`replog rejoin DIR`" in line["next"]) for line in lines] == 2 * [
+        ("n9", "this node knows no address to ask at", True)
+    ]
+    assert node.driver.following.problem == (
+        "it may have forgotten what n9 heard from it, and knows no address of n9 to ask at"
+    )
+
+
+def test_who_proves_his_name_is_believed_at_once() -> None:
+    """There is nobody to ask where all others were replaced, and no need to."""
+    driver = Drivers()[1].driver
+    with pytest.raises(SetBack, match="forgotten what n9 heard from it"):
+        driver.following.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
+
+
+async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
+    """It proves who remembers more, so a node whose disk was set back ends at once."""
+    certificates = cluster_certificates(tmp_path / "certificates", CLUSTER.hex())
+    async with stage(tmp_path, tls=certificates) as cluster:
+        leader, member = await cluster.leader(), (await cluster.followers())[0]
+        peers = leader.node.replica.peers
+        await eventually(lambda: peers.remembered(member.number, b"").log_through, "the leader has heard what it has")
+        await member.stop()
+        member.log, member.state = MemoryLog(member.number, member.node.replica.membership), MemoryState()
+        member.new_node().recollections._ask = nobody_is_asked
+        await member.run()
+        assert isinstance(await member.ended(), SetBack)
+
+
+async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> None:
+    """Else a person would be sent to recover a node that may be sound."""
+    async with stage(tmp_path, count=1) as cluster:
+        node = (await cluster.leader()).node
+        assert not node.status().is_doubted
+        node.put_at_once(PeerOpened(NodeId(9), more_than(node.driver)))
+        status = node.status()
+        assert (status.is_doubted, status.is_voting, status.role) == (True, False, "follower")
+
+
+async def test_a_node_answers_others_what_it_heard_whoever_may_read(tmp_path: Path) -> None:
+    """Where links are not protected, a node that asks has no name to give a role to."""
+    async with stage(tmp_path, count=2, starts=False) as cluster:
+        for member in cluster.members:
+            member.config = evolve(member.config, access={"anonymous": ["write"]})
+            await member.start()
+        await cluster.leader()
+        answer = await cluster[1].node.recollections._ask(cluster[2].address)
+        assert cluster[1].node.recollections._heard_by(N2, answer) is not None
+        whole = await ask(cluster[2].address, StatusRequest(1), Status, timeout_s=DEADLINE_S)
+        assert whole.problem.startswith("anonymous lacks the role read")

@@ -1,0 +1,65 @@
+"""How long the log stays for a node that was sent a state."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.node.state_jobs.log_retention import STEP_IDLES_MAX, LogRetention
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.shared.peers import Peer
+from tests.unit.node.drivers import Drivers
+
+IDLE_S = 10.0
+LATE_S = 1.001 * IDLE_S
+NEWEST = Slot(100)
+
+
+@pytest.fixture
+def peer() -> Peer:
+    """It had slot 5 when it was sent the state at slot 50."""
+    peer = Drivers()[1].driver.replica.peers[NodeId(2)]
+    peer.held_through, peer.asked_round = Slot(5), 7
+    return peer
+
+
+@pytest.fixture
+def catching_up(peer: Peer) -> LogRetention:
+    """Of the node that sent it, at second 0."""
+    replica = Drivers()[1].driver.replica
+    replica.peers[peer.node] = peer
+    catching_up = LogRetention(replica, IDLE_S)
+    catching_up.on_state_sent(peer.node, Slot(50), 0.0)
+    return catching_up
+
+
+def test_the_log_stays_until_a_node_has_caught_up(peer: Peer, catching_up: LogRetention) -> None:
+    """Above the state first, then above what the node has come to, however long that takes."""
+    peer.taken_before = 100
+    assert catching_up.held_through(NEWEST, 0.0) == 50
+    for step in range(10):
+        peer.held_through = Slot(60 + step)
+        assert catching_up.held_through(NEWEST, 5 * IDLE_S * step) == 60 + step
+    peer.held_through = NEWEST
+    assert catching_up.held_through(NEWEST, 50 * IDLE_S) == NEWEST
+
+
+def test_a_chunk_may_take_as_long_as_it_does(peer: Peer, catching_up: LogRetention) -> None:
+    """A node that has not taken the state yet can't go on from it."""
+    peer.taken_before = 7
+    for second in range(1000):
+        assert catching_up.held_through(NEWEST, float(second)) == 50
+    peer.taken_before = 8
+    assert catching_up.held_through(NEWEST, 999 + STEP_IDLES_MAX * LATE_S) == NEWEST
+
+
+def test_the_log_waits_for_nobody_who_is_gone(peer: Peer, catching_up: LogRetention) -> None:
+    """A link may be made anew, and soon."""
+    peer.close_link()
+    assert catching_up.held_through(NEWEST, IDLE_S) == 50
+    assert catching_up.held_through(NEWEST, LATE_S) == NEWEST
+
+
+def test_who_has_to_begin_anew_keeps_nothing(peer: Peer, catching_up: LogRetention) -> None:
+    """The log was nearly full, and is gone above what the node has."""
+    catching_up._replica.standing.compacted_through = Slot(51)
+    assert catching_up.held_through(NEWEST, 0.0) == NEWEST

@@ -1,0 +1,161 @@
+"""Who reads which snapshot of a node's state, and what of its log waits for that."""
+
+from __future__ import annotations
+
+from replog.node.interface.events import ClientMessages, Compacted
+from replog.node.interface.jobs import Asked, SendPiece
+from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, OpenSnapshots
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.effects import SendChunk
+from replog.paxos.messages import SnapshotChunk
+from replog.storage.state.memory_store import MemoryStateStore
+from replog.wire.client_messages import FetchState, StatePiece
+from tests.unit.node.drivers import Drivers, NearLink
+
+JOINER = NodeId(2)
+IDLE_S = 10.0
+
+
+class Source:
+    """A node with a state of some pieces, a replica that fetches it, and a log whose floor is seen."""
+
+    def __init__(self) -> None:
+        self.cluster = Drivers(count=1, state_piece_bytes=1000, flush_interval_s=0.01, image_idle_max_s=IDLE_S)
+        self.node = self.cluster.leader()
+        self.chunks: list[SnapshotChunk] = []
+        self.node.send = lambda _peer, messages: self.chunks.extend(  # type: ignore[assignment]
+            message for message in messages if isinstance(message, SnapshotChunk)
+        )
+        self.node.compact = lambda through: self.node.driver.put(Compacted(through))  # type: ignore[method-assign]
+        self.write(*[b"%060d" % number for number in range(100)])
+
+    def write(self, *payloads: bytes) -> None:
+        """It is in the state's file, and the log was shortened as far as it may be."""
+        self.node.submit(*payloads)
+        self.cluster.until(lambda: self.node.driver.jobs.is_durable)
+        self.cluster.clock.now_s += 1.0
+        self.node.driver.is_due = True
+        self.cluster.settle()
+
+    def fetch(self) -> SnapshotChunk:
+        """The next chunk for the replica."""
+        name, position = b"", 0
+        if self.chunks:
+            name, position = self.chunks[-1].snapshot, self.chunks[-1].position + len(self.chunks[-1].data)
+        count = len(self.chunks)
+        self.node.driver.jobs.send(SendChunk(JOINER, name, position))
+        self.node.driver.is_due = True
+        self.cluster.until(lambda: len(self.chunks) > count)
+        return self.chunks[-1]
+
+    def save(self, link: NearLink, snapshot: bytes = b"", position: int = 0) -> StatePiece:
+        """A piece for a backup."""
+        link.heard.clear()
+        self.node.driver.put(ClientMessages(link.number, [FetchState(snapshot, position)]))
+        self.cluster.until(lambda: any(isinstance(message, StatePiece) for message in link.heard))
+        return next(message for message in link.heard if isinstance(message, StatePiece))
+
+    @property
+    def floor(self) -> Slot:
+        return self.node.driver.replica.compacted_through
+
+
+def test_who_begins_to_read_a_state_takes_nobodys_away() -> None:
+    """Each gets the state as it stands; who is in the middle of an older one goes on."""
+    source = Source()
+    first = source.fetch()
+    source.write(b"more")
+    piece = source.save(source.node.meet("backup"))
+    assert piece.applied_through > first.applied_through
+    second = source.fetch()
+    assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
+
+
+def test_a_reader_that_was_away_goes_on_in_the_same_state() -> None:
+    """It was let go of meanwhile; opened again, the same state gives the same bytes. From its beginning again a slow
+    reader would never come to the end."""
+    source = Source()
+    first = source.fetch()
+    source.node.driver.jobs._snapshots.close()
+    second = source.fetch()
+    assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
+
+
+def test_a_backup_goes_on_however_long_a_piece_takes() -> None:
+    """Nobody is idle whose link takes what was sent; one that takes no more of it is."""
+    source = Source()
+    link = source.node.meet("backup")
+    first = source.save(link)
+    for seconds in range(2 * int(IDLE_S)):
+        link.unsent_bytes = 1000 - seconds
+        source.write(b"more")
+    link.unsent_bytes = 0
+    second = source.save(link, first.snapshot, len(first.data))
+    assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
+    link.unsent_bytes = 1
+    for _ in range(2 * int(IDLE_S)):
+        source.write(b"more")
+    assert source.save(source.node.meet("again"), first.snapshot, len(first.data)).snapshot != first.snapshot
+
+
+def test_a_backup_keeps_nothing_of_the_log() -> None:
+    """However slowly it is read: whoever restores it needs none of what came later."""
+    source = Source()
+    piece = source.save(source.node.meet("backup"))
+    source.write(b"more")
+    assert source.floor > piece.applied_through
+
+
+def test_the_log_above_a_state_waits_for_the_node_that_fetches_it() -> None:
+    """What is below may go, and the rest when nothing has been asked for in a while."""
+    source = Source()
+    fetched = source.fetch()
+    source.write(b"more")
+    assert source.floor == fetched.applied_through
+    source.cluster.clock.now_s += IDLE_S
+    source.write(b"yet more")
+    assert source.floor > fetched.applied_through
+
+
+def test_commands_come_before_a_node_that_fetches_the_state() -> None:
+    """A log that is short of room waits for nobody, before any command is refused; who can't go on from the old state
+    any more begins a new one."""
+    source = Source()
+    fetched = source.fetch()
+    source.write(b"more")
+    source.node.is_log_short = True
+    source.write(b"yet more")
+    assert source.floor > fetched.applied_through
+    again = source.fetch()
+    assert (again.position, again.applied_through >= source.floor) == (0, True)
+
+
+def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
+    """Nobody can go on from there: it would keep the log until there is little room again."""
+    source = Source()
+    source.fetch()
+    source.node.is_log_short = True
+    source.write(b"more")
+    source.node.is_log_short = False
+    before = source.floor
+    source.write(b"yet more")
+    assert source.floor > before
+
+
+def test_many_that_read_old_states_don_t_pile_up() -> None:
+    """Whoever asked least lately begins anew, and a node last of all."""
+    node = Drivers()[1]
+    store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.meet("backup")
+    names = []
+    for number in range(SNAPSHOTS_MAX + 1):
+        store.begin_flush(Slot(number + 1))
+        store.flush()
+        store.end_flush()
+        asked: Asked = SendPiece(link, b"", 0) if number else SendChunk(JOINER, b"", 0)
+        assert kept.find(asked, store.durable_through, float(number)) is None
+        snapshot = store.open_snapshot()
+        names.append(snapshot.name)
+        kept.add(snapshot, asked, float(number))
+    newest = Slot(SNAPSHOTS_MAX + 2)
+    found = [kept.find(SendPiece(link, name, 0), newest, 9.0) is not None for name in names]
+    assert found == [True, False, *[True] * (SNAPSHOTS_MAX - 1)]

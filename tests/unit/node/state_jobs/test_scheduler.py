@@ -1,0 +1,60 @@
+"""Whose turn it is on the state's disk, where one job is in the way of another."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.errors import StorageFull
+from replog.node.interface.events import PeerMessages, StateJobDone
+from replog.node.interface.jobs import Flush
+from replog.paxos.messages import FetchSnapshot, SnapshotChunk
+from replog.storage.state.interface import BARE_KEY
+from replog.storage.state.memory_store import MemorySnapshot
+from replog.wire.client_messages import ChangeMembersRequest, FetchState, StatePiece
+from tests.unit.node.drivers import STEP_S, Drivers
+
+
+def test_a_full_disk_gets_room_from_whoever_reads_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An open snapshot keeps free pages from being used; one opened again before each try would do so for ever."""
+    cluster = Drivers(count=1, flush_interval_s=0.25)
+    leader = cluster.leader()
+    leader.held, snapshots, failed = [], set[MemorySnapshot](), 0
+    monkeypatch.setattr(MemorySnapshot, "close", lambda snapshot: snapshots.discard(snapshot))
+    before = leader.driver.jobs.flushes
+    for _ in range(200):
+        leader.submit(b"a")
+        leader.ask(FetchState(b"", 0))
+        leader.turn()
+        for job in leader.held:
+            if isinstance(job, Flush) and snapshots:
+                failed += 1
+                leader.driver.put(StateJobDone(job, None, StorageFull("no free page")))
+                continue
+            result = job.perform(leader.store)
+            snapshots.update([result] if isinstance(result, MemorySnapshot) else [])
+            leader.driver.put(StateJobDone(job, result, None))
+        leader.held.clear()
+        cluster.clock.now_s += STEP_S
+    assert failed
+    assert leader.driver.jobs.flushes > before
+    assert leader.heard(StatePiece)
+
+
+@pytest.mark.parametrize("is_witness", [True, False])
+def test_who_was_removed_is_given_a_state_if_it_had_one(is_witness: bool) -> None:
+    """A witness's disk may have no room for one, and the members are enough for it to end. Elsewhere a state without a
+    row would take the place of one that may be the last."""
+    cluster = Drivers()
+    leader = cluster.leader()
+    gone, stays = (node for node in cluster.nodes if node is not leader)
+    gone.is_alone = True
+    leader.submit(b"a")
+    leader.ask(ChangeMembersRequest(1, (leader.number, stays.number), ()))
+    cluster.until(lambda: leader.driver.replica.membership.version == stays.driver.replica.membership.version == 2)
+    cluster.until(lambda: leader.driver.replica.is_settled)
+    leader.driver.jobs.stop()  # which flushes
+    cluster.settle()
+    leader.driver.put(PeerMessages(gone.number, [FetchSnapshot(b"", 0, is_witness)]))
+    cluster.settle()
+    (piece,) = [message for peer, message in leader.said if peer == gone.number and isinstance(message, SnapshotChunk)]
+    assert (BARE_KEY in piece.data) is is_witness

@@ -1,0 +1,172 @@
+"""Nodes of two clusters with one name: what one of them has must not count for the other."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+from structlog.testing import capture_logs
+
+import replog
+from replog.apply.applier import Applier
+from replog.cli.cluster.join import rejoin
+from replog.errors import Refused
+from replog.joining import join_directory, rejoin_directory
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.cluster_identity import UNKNOWN, Lineage
+from replog.paxos.membership import Membership
+from replog.storage.datadir.genesis import recall_genesis
+from replog.storage.datadir.layout import REJOIN_FILE, format_directory, open_directory
+from replog.storage.state.interface import GENESIS_KEY
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.memory_store import MemoryStateStore
+from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
+
+from .machines import Ledger
+from .stage import CLUSTER, DEADLINE_S, eventually, stage
+from .transport.test_transport import hello_of, is_dropped, say_hello
+
+ANOTHER = Lineage(b"another command.")
+
+
+async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None:
+    """The cluster was begun anew, and one directory was left: its log goes further, and what was acknowledged stays."""
+    (tmp_path / "before").mkdir()
+    async with stage(tmp_path / "before") as before, before.client() as client:
+        for _ in range(30):
+            await client.submit(b"a")
+        await before.settled()
+        await before[3].stop()
+        log, state = before[3].log, before[3].state
+    async with stage(tmp_path, starts=False) as cluster:
+        await cluster[1].start()
+        await cluster[2].start()
+        async with cluster.client(1, 2) as client:
+            assert (await client.submit(b"a")).reply == b"1"
+            cluster[3].log, cluster[3].state = log, state
+            await cluster[3].start()
+            for one, peer in ((cluster[1], "n3"), (cluster[3], "n1")):
+                await eventually(
+                    lambda one=one, peer=peer: "did not begin with the same command" in one.node.status().links[peer]
+                )
+            assert (await client.submit(b"a")).reply == b"2"
+
+
+async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path: Path) -> None:
+    """A link may be older than that; whoever says that he is of another cluster is heard no more."""
+    async with stage(tmp_path, starts=False) as cluster:
+        await cluster[1].start()
+        await cluster[2].start()
+        leader = await cluster.leader()
+        link, welcome = await say_hello(leader, hello_of(cluster[3]))
+        assert not welcome.lineage.genesis
+        async with cluster.client(1, 2) as client:
+            await client.submit(b"a")
+        found: list[Welcome] = []
+        with trio.fail_after(DEADLINE_S):
+            while not found:
+                frames = await link.receive()
+                found += [decode_payload(kind, data, Welcome) for kind, data in frames if kind is Kind.WELCOME]
+        own = found[0]
+        assert own.lineage.genesis == leader.node.applier.genesis != b""
+        theirs = Welcome(own.cluster, 3, cluster[3].log.identity.incarnation, terms=own.terms, lineage=own.lineage)
+        with capture_logs() as lines:
+            link.write(encode_frame(Kind.WELCOME, theirs))
+            link.write(encode_frame(Kind.WELCOME, msgspec.structs.replace(theirs, lineage=ANOTHER)))
+            assert await is_dropped(link)
+        (reason,) = [line["reason"] for line in lines if line["event"] == "link_refused"]
+        assert "did not begin with the same command" in reason
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
+async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path: Path, *, is_late: bool) -> None:
+    """It would learn a part of its log from each; as soon as it knows, it hears none but its own."""
+    async with stage(tmp_path, count=4, starts=False) as cluster:
+        await cluster[1].start()
+        told = hello_of(cluster[4], lineage=UNKNOWN if is_late else ANOTHER)
+        first, _ = await say_hello(cluster[1], told)
+        link = cluster[1].node.transport.peer_links[NodeId(4)]
+        if is_late:
+            again = Welcome(told.cluster, told.node, told.incarnation, terms=told.terms, lineage=ANOTHER)
+            first.write(encode_frame(Kind.WELCOME, again))
+            await eventually(lambda: link.lineage == ANOTHER)
+        greeting = hello_of(cluster[3], lineage=Lineage(b"a third command."))
+        other, welcome = await say_hello(cluster[1], greeting)
+        assert "n4 have logs that did not begin with the same command" in welcome.refusal
+        assert await is_dropped(other)
+        assert not link.is_closed
+        cluster[1].node.applier.genesis = b"its own command."
+        cluster[1].node.turn()
+        assert link.is_closed
+        assert await is_dropped(first)
+
+
+async def test_a_newcomer_knows_how_its_cluster_began(tmp_path: Path, unused_ports: list[int]) -> None:
+    """Before it has learned anything: a node of the life before may be the first that it meets."""
+    address = f"127.0.0.1:{unused_ports[0]}"
+    async with stage(tmp_path, count=1) as cluster:
+        async with cluster.client() as client:
+            await client.submit(b"a")
+            identity, _ = await join_directory(client, tmp_path / "new", address)
+        genesis = cluster[1].node.applier.genesis
+        await cluster[1].stop()
+    config = replog.ReplicaConfig(data_dir=tmp_path / "new", members={identity.node: address})
+    async with replog.open_replica(config, Ledger()) as newcomer:
+        assert newcomer.status().genesis == genesis.hex() != ""
+        assert newcomer.status().applied_through == 0
+
+
+async def test_a_node_without_its_state_knows_how_its_cluster_began(tmp_path: Path) -> None:
+    """The state had said it, and the log may begin later."""
+    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+        await client.submit(b"a")
+        state = MemoryStateStore()
+        recall_genesis(cluster[1].config.data_dir, state)
+        assert Applier(Ledger(), state).genesis == cluster[1].node.applier.genesis != b""
+
+
+def left_of_another(directory: Path, *founders: int) -> Path:
+    """A sound one of n3, whose cluster began with another command."""
+    membership = Membership(1, tuple(map(NodeId, founders)))
+    format_directory(directory, node=NodeId(3), cluster=CLUSTER, membership=membership)
+    left = open_directory(directory)
+    left.open_log().close()
+    state = LmdbStateStore.open(left.state_path)
+    state.put_record(GENESIS_KEY, ANOTHER.genesis)
+    state.begin_flush(Slot(900))
+    state.flush()
+    state.end_flush()
+    state.close()
+    left.close()
+    return directory
+
+
+async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
+    """Its id is right, and its state would take the place of what the members have: nothing is changed."""
+    directory = left_of_another(tmp_path / "left", 1)
+    founded_otherwise = left_of_another(tmp_path / "founded otherwise", 1, 3)
+    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+        await client.submit(b"a")
+        for bring_in in (rejoin_directory, join_directory):
+            with pytest.raises(Refused, match=r"must not come in here: .* did not begin with the same command"):
+                await bring_in(client, directory, "127.0.0.1:1")
+            with pytest.raises(Refused, match="must not come in here: n3 was founded with n1, n3, and n1 alone"):
+                await bring_in(client, founded_otherwise, "127.0.0.1:1")
+        assert (await client.members()).version == 1
+    assert not (directory / REJOIN_FILE).exists()
+
+
+async def test_no_directory_of_another_cluster_passes_for_a_members_own(tmp_path: Path) -> None:
+    """n3 belongs here, and the directory is sound: whoever started it would wait for a node that all refuse."""
+    directory = left_of_another(tmp_path / "left", 1, 2, 3)
+    async with stage(tmp_path, starts=False) as cluster:
+        await cluster[1].start()
+        await cluster[2].start()
+        async with cluster.client(1, 2) as client:
+            await client.submit(b"a")
+        command = partial(rejoin, directory, endpoints=(cluster[1].address, cluster[2].address), timeout=DEADLINE_S)
+        with pytest.raises(Refused, match="must not come in here"):
+            await trio.to_thread.run_sync(command)

@@ -1,0 +1,447 @@
+"""Who is let in over TLS, and what becomes of everybody else: his link ends, and nothing besides."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+from attrs import evolve
+from structlog.testing import capture_logs
+
+from replog.client import connect
+from replog.client.admin.requests import ask_cluster
+from replog.client.admin.status_poll import ask_part, survey
+from replog.config import ReplicaConfig
+from replog.embedding import _ask_all, run_replica
+from replog.errors import ConfigError, Refused, Unavailable
+from replog.net.dial import connected_socket, dial, greet
+from replog.net.link import Link, LinkClosed, Untrusted
+from replog.net.rpc import ask
+from replog.net.tls.credentials import Credentials, TlsOptions
+from replog.node.interface.authorization import Role
+from replog.node.transport.authentication import TLS_ONLY
+from replog.pki.ca import Authority
+from replog.storage.datadir.format import format_directory
+from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
+from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
+from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
+from tests.unit.node.machines import Ledger
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, eventually, stage
+
+NAME = CLUSTER.hex()
+ANYTHING = frozenset(Kind)
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """An honest authority's folder, and a foreign one of the same cluster's name in ``foreign``."""
+    folder = cluster_certificates(tmp_path_factory.mktemp("certificates"), NAME)
+    cluster_certificates(folder / "foreign", NAME)
+    return folder
+
+
+class Stranger(Credentials):
+    """Shows and believes what it likes."""
+
+    def __init__(self, context: ssl.SSLContext, honest: Credentials) -> None:
+        vars(self).update(vars(honest))
+        self._context = context
+
+    def context(self, *, is_server: bool) -> ssl.SSLContext:
+        return self._context
+
+
+def stranger(honest: Path, shown: Path | None) -> Stranger:
+    """A client that checks nothing and shows a certificate, or none."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if shown is not None:
+        context.load_cert_chain(shown / "tls.crt", shown / "tls.key")
+    return Stranger(context, Credentials(TlsOptions.in_folder(honest)))
+
+
+async def socket_to(member: Member) -> socket.socket:
+    host, _, port = member.address.rpartition(":")
+    return await connected_socket(host, int(port))
+
+
+async def why_refused(member: Member, credentials: Credentials) -> str:
+    """What whoever is not let in hears of it."""
+    with trio.fail_after(DEADLINE_S):
+        try:
+            link, welcome = await greet(await socket_to(member), b"", "", credentials)
+        except Untrusted as error:
+            return str(error)
+    link.close()
+    return welcome.refusal
+
+
+async def is_serving(member: Member, shown: Path) -> bool:
+    """Whether the node still answers others."""
+    credentials = Credentials(TlsOptions.in_folder(shown))
+    link, _ = await dial(member.address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
+    link.write(encode_frame(Kind.CLIENT, [Ping(7)]))
+    with trio.fail_after(DEADLINE_S):
+        ((_, payload), *_) = await link.receive()
+    link.close()
+    return decode_payload(Kind.NODE, payload, list) == [Pong(7)]
+
+
+async def test_a_cluster_lives_over_tls(tmp_path: Path, certificates: Path) -> None:
+    """Its nodes find each other, its clients are known by their certificates' names."""
+    async with stage(tmp_path, tls=certificates) as cluster, cluster.client() as client:
+        assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
+        assert await client.query(b"a") == b"1"
+        leader = await cluster.leader()
+        assert str(next(iter(leader.node.driver.clients.links)).principal) == "client/ops"  # type: ignore[attr-defined]
+        for member in cluster.members:
+            await eventually(lambda member=member: len(member.node.transport.peers_connected) == 2)
+            for peer, link in member.node.transport._peers.items():
+                assert str(link.principal) == f"node/n{peer}"
+
+
+FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
+    "no certificate": (lambda _: None, "shows no certificate"),
+    "a foreign authority": (lambda folder: folder / "foreign/ops", "authority (CA) is not in the `ca` file"),
+    "expired": (
+        lambda folder: forge(folder, "late", f"replog://{NAME}/client/ops", valid_from=-2 * DAY, valid_until=-DAY),
+        "it has expired; renew it, and compare the clocks",
+    ),
+    "not yet valid": (
+        lambda folder: forge(folder, "early", f"replog://{NAME}/client/ops", valid_from=DAY, valid_until=2 * DAY),
+        "it is not valid yet; compare the clocks",
+    ),
+    "another cluster": (
+        lambda folder: forge(folder, "other", "replog://other/client/ops"),
+        "client/ops's of cluster other",
+    ),
+    "a name in the wrong place": (lambda folder: forge(folder, "nameless"), "it names no identity"),
+    "two names": (
+        lambda folder: forge(folder, "two", f"replog://{NAME}/client/a", f"replog://{NAME}/node/n2"),
+        "it names 2 identities",
+    ),
+    "a node's name for clients only": (
+        lambda folder: forge(folder, "half", f"replog://{NAME}/node/n2", usages=CLIENTS_ONLY),
+        "names node/n2, but is for clients only",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", FORGERIES)
+async def test_who_proves_nothing_is_not_let_in(tmp_path: Path, certificates: Path, name: str) -> None:
+    """The log says what to look at, and the node goes on."""
+    make, sentence = FORGERIES[name]
+    with capture_logs() as lines:
+        async with stage(tmp_path, count=1, tls=certificates) as cluster:
+            assert await why_refused(cluster[1], stranger(certificates / "ops", make(certificates)))
+            await eventually(lambda: cluster[1].node.transport.counts["refused"] == 1)
+            assert await is_serving(cluster[1], certificates / "ops")
+    (line,) = [line for line in lines if line["event"] == "link_refused"]
+    assert sentence in line["reason"]
+    assert line["log_level"] == "warning"
+
+
+@pytest.mark.parametrize(("shown", "says"), [("ops", 2), ("n3", 2)])
+async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
+    tmp_path: Path, certificates: Path, shown: str, says: int
+) -> None:
+    """A client's certificate is no peer's, and a node's is no other node's."""
+    async with stage(tmp_path, tls=certificates) as cluster:
+        link = Link(await socket_to(cluster[1]), ANYTHING)
+        with trio.fail_after(DEADLINE_S):
+            await link.secure(Credentials(TlsOptions.in_folder(certificates / shown)), is_server=False)
+            link.write(encode_frame(Kind.HELLO, Hello(CLUSTER, says, says.to_bytes(16, "big"))))
+            ((kind, payload), *_) = await link.receive()
+        assert "not node/n2's" in decode_payload(kind, payload, Welcome).refusal
+        link.close()
+        await cluster.settled()
+
+
+async def test_a_node_finds_out_that_another_one_answers(tmp_path: Path, certificates: Path) -> None:
+    """Who answers at the address of n2 with the certificate of n3 hears nothing of what n1 would say to n2."""
+    with capture_logs() as lines:
+        async with stage(tmp_path, tls=certificates, starts=False) as cluster:
+            listeners = await trio.open_tcp_listeners(cluster[2].port, host="127.0.0.1")
+            await cluster[1].start()
+            stream = await listeners[0].accept()
+            link = Link(socket.socket(fileno=stream.socket.detach()), ANYTHING)
+            with trio.fail_after(DEADLINE_S):
+                await link.secure(Credentials(TlsOptions.in_folder(certificates / "n3")), is_server=True)
+                with pytest.raises(LinkClosed):
+                    await link.receive()
+            link.close()
+            await listeners[0].aclose()
+            await eventually(lambda: cluster[1].node.transport.counts["refused"])
+    assert any("certificate is node/n3's, not node/n2's" in line.get("reason", "") for line in lines)
+
+
+def hello_of_tls_1_2() -> bytes:
+    """What a client sends that knows nothing newer."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    outgoing = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    return outgoing.read()
+
+
+GARBAGE = {
+    "a long record": (b"\x16\x03\x01\xff\xff" + bytes(65535), "refused"),
+    "half a hello": (b"\x16\x03\x01\x02\x00\x01", "refused"),
+    "noise": (b"\x16" + bytes(range(200)), "refused"),
+    "nothing": (b"", "greeting"),
+    "a plain hello": (encode_frame(Kind.HELLO, Hello(b"", 0, b"")), "refused"),
+    "plain noise": (b"GET / HTTP/1.1\r\n\r\n", "greeting"),
+    "tls 1.2": (None, "refused"),
+}
+
+
+@pytest.mark.parametrize("name", GARBAGE)
+async def test_what_is_no_handshake_ends_its_link_alone(tmp_path: Path, certificates: Path, name: str) -> None:
+    """Whatever comes first, whole or cut off."""
+    data, counted = GARBAGE[name]
+    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+        sock = await socket_to(cluster[1])
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+        answer = b""
+        with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):  # it may hang up in the middle
+            await stream.send_all(hello_of_tls_1_2() if data is None else data)
+            await stream.send_eof()
+            answer = b"".join([chunk async for chunk in stream])
+        await eventually(lambda: cluster[1].node.transport.counts[counted] == 1)
+        assert (TLS_ONLY.encode() in answer) == (name == "a plain hello")
+        assert await is_serving(cluster[1], certificates / "ops")
+        await stream.aclose()
+
+
+AFTER = {
+    "a changed record": lambda: b"\x17\x03\x03\x00\x20" + bytes(32) + encode_frame(Kind.CLIENT, [Ping(1)]),
+    "another handshake": hello_of_tls_1_2,
+    "no more tls": lambda: encode_frame(Kind.CLIENT, [Ping(1)]),
+}
+
+
+@pytest.mark.parametrize("name", AFTER)
+async def test_what_is_not_protected_ends_a_link_that_is(tmp_path: Path, certificates: Path, name: str) -> None:
+    """After the handshake: neither it nor what is behind it is believed, and nothing is negotiated anew."""
+    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+        credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
+        sock = await socket_to(cluster[1])
+        link, _ = await greet(sock, b"", "", credentials)
+        sock.send(AFTER[name]())
+        with trio.fail_after(DEADLINE_S), pytest.raises(LinkClosed):
+            await link.receive()
+        link.close()
+        assert cluster[1].node.transport.counts["dropped"] == 1
+        assert await is_serving(cluster[1], certificates / "ops")
+
+
+async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
+    """Its files may be half copied at that moment, which is no reason to show nothing, or to end."""
+    folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=2)
+    async with stage(tmp_path, count=2, tls=folder) as cluster:
+        shutil.copy(folder / "n2" / "tls.crt", folder / "n1" / "tls.crt")
+        node = cluster[1].node
+        assert (await node.recollections._ask(cluster[2].address)).reply is not None
+        assert set((await _ask_all(node.transport.trust, cluster.endpoints))["nodes"]) == {"n1", "n2"}
+
+
+async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Path) -> None:
+    """By a node that wants it; and a node without says so to a program that has it."""
+    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+        with pytest.raises(Refused, match="this node speaks TLS only: show it a certificate"):
+            await dial(cluster[1].address, b"", "", timeout_s=DEADLINE_S)
+    async with stage(tmp_path, count=1) as plain:
+        credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
+        with pytest.raises(Untrusted, match="does it speak TLS"):
+            await dial(plain[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
+
+
+async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, certificates: Path) -> None:
+    """Without a certificate, with a foreign one and without the role: who is told to start nodes ends good links."""
+    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+        endpoints = [cluster[1].address]
+        cluster[1].node.config.access["client/somebody"] = frozenset({Role.READ})
+        for folder, why in ((None, TLS_ONLY), ("foreign/ops", "authority (CA)"), ("ops", "lacks the role read")):
+            tls = None if folder is None else certificates / folder
+            report = await survey(endpoints, timeout_s=DEADLINE_S, tls=tls)
+            assert (report.verdict, len(report.members), len(report.next_steps)) == ("refused", 1, 1)
+            assert why in report.next_steps[0]
+        with pytest.raises(Unavailable, match="this node speaks TLS only"):
+            await ask_cluster(endpoints)
+
+
+async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certificates: Path) -> None:
+    """They hold places for guests until their time is up; an honest client is served beside them."""
+    hello = hello_of_tls_1_2()
+    async with stage(tmp_path, count=1, tls=certificates, transport={"greeting_timeout_s": 1.0}) as cluster:
+        slow = [await socket_to(cluster[1]) for _ in range(500)]
+        for number, sock in enumerate(slow):
+            sock.send(hello[: 1 + number % (len(hello) - 1)])
+        async with cluster.client() as client:
+            assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
+        await eventually(lambda: not len(cluster[1].node.transport.places))
+        for sock in slow:
+            sock.close()
+
+
+@pytest.mark.parametrize("modes", [("off", "accept-both"), ("accept-both", "required")])
+async def test_a_cluster_is_switched_over_node_by_node(
+    tmp_path: Path, certificates: Path, modes: tuple[str, str]
+) -> None:
+    """Nodes in neighbouring modes are linked, whoever dials."""
+    async with stage(tmp_path, tls=certificates, tls_mode=modes[0], starts=False) as cluster:
+        middle = cluster[2]
+        middle.config = attrs.evolve(middle.config, tls=attrs.evolve(middle.config.tls, mode=modes[1]))
+        for member in cluster.members:
+            await member.start()
+        for member in cluster.members:
+            await eventually(lambda member=member: len(member.node.transport.peers_connected) == 2)
+
+
+@pytest.mark.parametrize("mode", ["off", "accept-both", "required"])
+async def test_a_question_finds_out_how_a_node_speaks(tmp_path: Path, certificates: Path, mode: str) -> None:
+    """While a cluster is switched over: each by itself, whoever else is asking."""
+    credentials = Credentials(attrs.evolve(TlsOptions.in_folder(certificates / "ops"), mode="accept-both"))
+    problems: list[str] = []
+
+    async def ask_once(address: str) -> None:
+        problems.append((await ask(address, StatusRequest(1), Status, timeout_s=DEADLINE_S, tls=credentials)).problem)
+
+    async with stage(tmp_path, count=1, tls=certificates, tls_mode=mode) as cluster:
+        for _ in range(3):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(ask_once, cluster[1].address)
+                nursery.start_soon(ask_once, cluster[1].address)
+    assert problems == 6 * [""]
+
+
+async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_path: Path) -> None:
+    """With a stolen key he could shake hands just before, and greet just after."""
+    folder = cluster_certificates(tmp_path / "certificates", NAME)
+    stolen = Credentials(TlsOptions.in_folder(folder / "ops"))
+    async with stage(tmp_path, count=1, tls=folder) as cluster:
+        link = Link(await socket_to(cluster[1]), ANYTHING)
+        with trio.fail_after(DEADLINE_S):
+            await link.secure(stolen, is_server=False)
+            await eventually(lambda: cluster[1].node.transport.places._guests)
+            authority = Authority(folder)
+            authority.begin_replacement()
+            for number in (1, 2, 3):
+                authority.issue("node", f"n{number}")
+            authority.issue("client", "ops")
+            authority.retire()
+            cluster[1].node.certificates.look_now()
+            await eventually(lambda: cluster[1].node.log.counts["certificates_renewed"])
+            link.write(encode_frame(Kind.HELLO, Hello(b"", 0, b"")))
+            with pytest.raises(LinkClosed):
+                await link.receive()
+        link.close()
+        assert await is_serving(cluster[1], folder / "ops")
+
+
+# --- files ---
+
+
+def problem_with(options: TlsOptions) -> str:
+    with pytest.raises(ConfigError) as caught:
+        Credentials(options)
+    assert caught.value.may_pass  # whoever renews them writes one after the other
+    return str(caught.value)
+
+
+def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path) -> None:
+    """Each with what to do; a key that others may read is no secret."""
+    good = TlsOptions.in_folder(certificates / "n1")
+    other = TlsOptions.in_folder(certificates / "n2")
+    open_key, garbage = tmp_path / "open.key", tmp_path / "garbage"
+    open_key.write_bytes(Path(good.key).read_bytes())
+    open_key.chmod(0o640)
+    garbage.write_bytes(b"\xff\x00")
+    garbage.chmod(0o600)
+    late = forge(certificates, "late", f"replog://{NAME}/node/n1", valid_from=-2 * DAY, valid_until=-DAY)
+    assert "others may read the private key" in problem_with(evolve(good, key=str(open_key)))
+    assert "is not the private key of" in problem_with(evolve(good, key=other.key))
+    assert "is not the private key of" in problem_with(evolve(good, key=str(garbage)))
+    assert "can't be read: No such file" in problem_with(evolve(good, ca=str(tmp_path / "none")))
+    assert "holds no certificates of authorities" in problem_with(evolve(good, ca=str(garbage)))
+    assert "it is no PEM" in problem_with(evolve(good, certificate=str(garbage)))
+    assert "renew it (`replog cert renew`)" in problem_with(TlsOptions.in_folder(late))
+
+
+@pytest.mark.parametrize("valid", [(-2 * DAY, -DAY), (DAY, 2 * DAY)], ids=["no more", "not yet"])
+def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
+    certificates: Path, valid: tuple[timedelta, timedelta]
+) -> None:
+    """After a power cut a machine's clock may be set later than its node starts."""
+    shown = forge(certificates, "untimely", f"replog://{NAME}/node/n1", valid_from=valid[0], valid_until=valid[1])
+    with pytest.raises(ConfigError, match="set the clock right") as caught:
+        Credentials(TlsOptions.in_folder(shown))
+    assert caught.value.exit_code == 3
+
+
+@pytest.mark.parametrize(
+    ("shown", "sentence"),
+    [
+        ("n2", "is n1's, and its certificate is node/n2's, not node/n1's"),
+        ("elsewhere", "the certificate is for cluster shop, and .* belongs to 000102"),
+    ],
+)
+async def test_a_node_with_a_wrong_certificate_does_not_start(
+    tmp_path: Path, certificates: Path, shown: str, sentence: str
+) -> None:
+    """The others would refuse it; here it can be mended."""
+    forge(certificates, "elsewhere", "replog://shop/node/n1")
+    format_directory(tmp_path / "n1", node="n1", members=["n1"], cluster=NAME)
+    config = ReplicaConfig(
+        data_dir=tmp_path / "n1", members={"n1": "127.0.0.1:1"}, tls=TlsOptions.in_folder(certificates / shown)
+    )
+    with pytest.raises(ConfigError, match=sentence):
+        await run_replica(config, Ledger())
+
+
+@pytest.fixture
+def secrets(certificates: Path) -> list[str]:
+    """A line of every private key."""
+    return [path.read_text().splitlines()[1] for path in certificates.rglob("*.key")]
+
+
+async def test_no_secret_is_told(tmp_path: Path, certificates: Path, secrets: list[str]) -> None:
+    """No key, no session's secret, no command and no query: not in a log, an error, a status, nor in what a bundle
+    gathers; whatever goes wrong."""
+    told: list[str] = []
+    with capture_logs() as lines:
+        async with stage(tmp_path, tls=certificates) as cluster:
+            for shown in (None, certificates / "foreign/ops"):
+                told.append(await why_refused(cluster[1], stranger(certificates / "ops", shown)))
+            async with cluster.client() as client:
+                await client.submit(b"canary in a command", timeout=DEADLINE_S)
+                await client.query(b"canary in a query")
+                secret = client._traffic.session.identity.secret
+                secrets += ["canary", secret.hex(), repr(secret)[2:-1]]
+                told.append(repr(await client.status()))
+            a_node = cluster[1].node.transport.trust.credentials  # which may ask for all of them
+            for part in STATUS_PARTS:
+                parts = await ask_part(cluster.endpoints, part, timeout_s=DEADLINE_S, tls=a_node)
+                assert parts.keys() == {"n1", "n2", "n3"}
+                told.append(repr(parts))
+            async with connect(cluster.endpoints, tls=certificates / "foreign/ops") as foreigner:
+                while "its authority (CA) is not in the `ca` file" not in told[-1]:  # a busy node says it later
+                    with pytest.raises(Unavailable) as unavailable:
+                        await foreigner.submit(b"a", timeout=0.3)
+                    told.append(repr(unavailable.value))
+            told.append(repr(cluster[1].config))
+    told.append(json.dumps(lines, default=repr))
+    assert len(secrets) >= 8
+    assert not [secret for secret in secrets if any(secret in text for text in told)]

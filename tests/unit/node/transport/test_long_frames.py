@@ -1,0 +1,62 @@
+"""Frames that take longer than a moment to come."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+import trio
+import trio.testing
+
+from replog.net.link import Link
+from replog.node.transport.transport import rest_of_frame
+from replog.wire.codec import Kind, encode_frame
+from tests.unit.paxos.build import accept, ballot
+
+FRAME = encode_frame(Kind.PEER, [accept(1, ballot(1), bytes(4000))])
+PATIENCE_S = 10.0
+
+
+async def _receive(pauses_s: list[float], told: list[float]) -> int:
+    """A frame that comes in parts, each after its pause; returns how many frames came of it."""
+    near, far = socket.socketpair()
+    link = Link(near, frozenset({Kind.PEER}))
+    size = len(FRAME) // len(pauses_s) + 1
+
+    async def send() -> None:
+        for number, pause_s in enumerate(pauses_s):
+            await trio.sleep(pause_s)
+            far.send(FRAME[number * size : (number + 1) * size])
+
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send)
+            return len(await rest_of_frame(link, PATIENCE_S, lambda: told.append(trio.current_time())))
+    finally:
+        link.close()
+        far.close()
+
+
+def run(pauses_s: list[float], told: list[float]) -> int:
+    return trio.run(_receive, pauses_s, told, clock=trio.testing.MockClock(autojump_threshold=0.02))
+
+
+def test_a_peers_frame_may_take_long_as_long_as_it_goes_on() -> None:
+    """A megabyte over 1 Mbit/s takes longer than any silence is borne; the node hears that it is coming."""
+    told: list[float] = []
+    assert run([6.0] * 5, told) == 1
+    assert len(told) == 4
+
+
+def test_of_a_frame_that_comes_quickly_nobody_hears() -> None:
+    """A fast network pays nothing."""
+    told: list[float] = []
+    assert run([0.001] * 20, told) == 1
+    assert told == []
+
+
+def test_a_frame_that_is_not_gone_on_with_is_given_up() -> None:
+    """Whoever has begun one owes the rest."""
+    with pytest.raises(BaseExceptionGroup) as found:
+        run([1.0, 11.0], [])
+    assert found.group_contains(trio.TooSlowError)

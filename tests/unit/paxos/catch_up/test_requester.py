@@ -1,0 +1,456 @@
+"""How what is missing is asked for, of whom, and what is done when nobody has it."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import msgspec
+
+from replog.paxos.ballot import Slot
+from replog.paxos.catch_up.requester import FROM_NOTHING_SLOTS_MAX
+from replog.paxos.catch_up.responder import CatchUpResponder
+from replog.paxos.membership import Member, Membership
+from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Learn, LearnRequest, SnapshotChunk
+from replog.paxos.options import PaxosOptions
+from replog.paxos.shared.outbox import Outbox
+from tests.unit.paxos.build import N1, N2, N3, ballot, checksum, members, record, recovered, sent
+from tests.unit.paxos.replication.test_learner import Learning
+
+SLOW = PaxosOptions(resend_interval_s=1.0)
+
+
+def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
+    """Catch-up asks one able peer, then waits, then asks another."""
+    role = Learning(options=SLOW)
+    role.say(N2, 8, 0)
+    role.say(N3, 8, 0)
+    assert role.ask(0.0) == role.ask(0.5) == [LearnRequest(Slot(1), Slot(8))]
+    role.ask(1.0)
+    assert {outbound.target for outbound in role.turn.sends} == {N2, N3}
+
+
+def test_a_newcomer_replays_a_short_log_and_fetches_the_state_of_a_long_one() -> None:
+    """Though the whole log is there: a state is as large as what it holds, a log as long as the cluster is old."""
+    short, long = Learning(options=SLOW), Learning(options=SLOW)
+    short.say(N2, FROM_NOTHING_SLOTS_MAX, 0)
+    long.say(N2, FROM_NOTHING_SLOTS_MAX + 1, 0)
+    assert short.ask(0.0) == [LearnRequest(Slot(1), Slot(FROM_NOTHING_SLOTS_MAX))]
+    assert long.catch_up.fetched_bytes is None
+    assert long.ask(0.0) == [FetchSnapshot(b"", 0)]
+    assert long.catch_up.fetched_bytes == 0
+
+
+def test_a_slot_accepted_at_the_followed_ballot_is_asked_for_only_after_a_while() -> None:
+    """In the normal case the leader's next message says that it is chosen."""
+    role = Learning(options=SLOW)
+    role.say(N2, 1, 0)
+    assert role.ask(0.0, holds_next=True) == []
+    assert role.ask(1.0, holds_next=True) == [LearnRequest(Slot(1), Slot(1))]
+
+
+def test_an_empty_lesson_sends_the_question_elsewhere_and_then_pauses() -> None:
+    """A peer that can't read its log is not asked in a tight loop."""
+    role = Learning(options=SLOW)
+    role.say(N2, 8, 0)
+    for _ in range(5):
+        role.ask(0.0)
+        role.learn(N2, chosen_through=8)
+    assert len(role.turn.sends) == 1
+
+
+def test_memory_for_lessons_is_bounded() -> None:
+    """Nothing more is asked while a full piece waits for the disk."""
+    role = Learning(options=PaxosOptions(piece_slots_max=2))
+    role.say(N2, 8, 0)
+    role.ask(0.0)
+    role.learn(N2, record(1, ballot(1)), record(2, ballot(1)), chosen_through=8)
+    role.turn.sends.clear()
+    assert role.ask(0.0) == []
+    role.learner.on_durable(role.turn.records)
+    role.advance()
+    assert role.ask(0.0) == [LearnRequest(Slot(3), Slot(8))]
+
+
+def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
+    """P10: a damaged chosen record is asked for by its slot, of who still has it, and stored again."""
+    role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
+    role.standing.on_applied(Slot(9))
+    role.say(N2, 9, 5)
+    assert role.ask(0.0) == []
+    role.say(N3, 9, 3)
+    role.ask(10.0)
+    assert role.turn.sends[0].target == N3
+    role.learn(N3, record(4, ballot(1)), chosen_through=9)
+    assert role.turn.records == [record(4, ballot(1))]
+
+
+def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
+    """A bad block of the disk holds hundreds of them: at two a second a node is without them for minutes."""
+    damaged = tuple(Slot(slot) for slot in (*range(2, 400, 2), 1_500))
+    role = Learning(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
+    role.standing.on_applied(Slot(2_000))
+    role.say(N2, 2_000, 0)
+    assert role.ask(0.0) == [LearnRequest(Slot(2), Slot(398))]
+    role.learn(N2, *(record(slot, ballot(1)) for slot in range(2, 399)), chosen_through=2_000)
+    assert [stored.slot for stored in role.turn.records] == list(damaged[:-1])
+    role.standing.on_stored(role.turn.records)
+    assert role.ask(2.0)[1:] == [LearnRequest(Slot(1_500), Slot(1_500))]
+
+
+def test_what_nobody_has_is_looked_for_now_and_then() -> None:
+    """And not in each turn: it may be the whole log."""
+    role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
+    role.standing.on_applied(Slot(9))
+    role.say(N2, 9, 5)
+    role.ask(0.0)
+    role.say(N3, 9, 3)
+    assert role.ask(1.9) == []
+    assert role.ask(2.0) == [LearnRequest(Slot(4), Slot(4))]
+
+
+def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
+    """One question at a time: while a repair finds no answer, every other question is about what comes next."""
+    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role.standing.on_applied(Slot(7))
+    role.say(N2, 9, 0)
+    for now_s in range(4):
+        asked = role.ask(float(now_s))
+    assert [message.from_slot for message in asked if isinstance(message, LearnRequest)] == [4, 8, 4, 8]
+
+
+def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
+    """A slot damaged at every peer that still has it is fetched as part of a state that has applied it."""
+    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role.say(N2, 7, 0)
+    role.ask(0.0)
+    role.learn(N2, chosen_through=7)
+    assert role.ask(2.0) == [LearnRequest(Slot(4), Slot(4)), FetchSnapshot(b"", 0)]
+    assert role.take_piece(N2, 0, slot=3) == []
+    role.ask(9.0)
+    role.learn(N2, chosen_through=7)
+    role.ask(12.0)
+    assert role.take_piece(N2, 0, slot=6) == [(b"i", 0)]
+    role.install(6)
+    own = role.standing
+    assert (own.damaged, own.chosen_through, own.compacted_through) == (set(), 7, 6)
+
+
+def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
+    """The state has it already: whoever may have the slot is asked now and then, whoever is silent, too."""
+    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role.standing.on_applied(Slot(7))
+    role.say(N2, 7, 0)
+    role.say(N3, 7, 0)
+    for now_s in range(20):
+        role.ask(float(now_s))
+        role.learn(N2, chosen_through=7)
+    assert {type(outbound.message) for outbound in role.turn.sends} == {LearnRequest}
+    assert [outbound.target for outbound in role.turn.sends].count(N2) == 1
+    assert [outbound.target for outbound in role.turn.sends].count(N3) > 3
+
+
+def test_below_every_floor_a_state_is_fetched_piece_by_piece() -> None:
+    """Positions are the core's: the next piece is asked for when the last one is stored."""
+    role = Learning()
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0)
+    assert role.take_piece(N2, 0) == [(b"i", 0)]
+    role.catch_up.on_chunk_stored(b"i", 4, 0.0)
+    role.take_piece(N2, 4)
+    role.install(50)
+    assert role.ask(0.0)[:2] == [FetchSnapshot(b"", 0), FetchSnapshot(b"i", 4)]
+    assert (role.standing.chosen_through, role.standing.compacted_through) == (50, 50)
+
+
+def test_a_sender_that_lost_the_image_begins_another() -> None:
+    """Another snapshot from position 0 replaces the half-received one; any other position is ignored."""
+    role = Learning()
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0)
+    role.catch_up.on_chunk_stored(b"i", 4, 0.0)
+    role.take_piece(N2, 4, snapshot=b"j")
+    assert role.take_piece(N2, 0, snapshot=b"j", slot=55) == [(b"i", 0), (b"j", 0)]
+
+
+def test_a_state_that_leads_backwards_is_not_taken() -> None:
+    """A snapshot that stands below what is known chosen here is of no use."""
+    role = Learning(recovered(chosen_through=45))
+    role.say(N2, 60, 50)
+    role.ask(0.0)
+    assert role.take_piece(N2, 0, slot=44) == []
+
+
+def test_a_floor_met_while_asking_leads_to_the_state() -> None:
+    """BelowFloor corrects what was known of a peer."""
+    role = Learning()
+    role.say(N2, 60, 0)
+    role.ask(0.0)
+    role.catch_up.on_below_floor(role.peers[N2], BelowFloor(Slot(40), Slot(60)))
+    assert role.ask(10.0) == [LearnRequest(Slot(1), Slot(60)), FetchSnapshot(b"", 0)]
+
+
+def test_a_transfer_that_gets_no_answer_moves_to_another_peer() -> None:
+    """Every wait on a peer ends."""
+    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=2))
+    role.say(N2, 60, 40)
+    role.say(N3, 60, 40)
+    for now_s in range(9):
+        role.ask(float(now_s))
+    assert {outbound.target for outbound in role.turn.sends} == {N2, N3}
+
+
+def test_a_piece_that_takes_long_is_waited_for_longer_each_time() -> None:
+    """Over a slow link each repetition is one more piece on its way, so there are few, and none once it is known."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 40)
+    for now_s in range(6):
+        role.ask(float(now_s))
+    assert sent(role.turn) == [FetchSnapshot(b"", 0)] * 3
+    assert role.take_piece(N2, 0, now_s=6.0) == [(b"i", 0)]
+    role.catch_up.on_chunk_stored(b"i", 4, 6.0)
+    for now_s in range(6, 18):
+        role.ask(float(now_s))
+    assert sent(role.turn)[3:] == [FetchSnapshot(b"i", 4)]
+    role.take_piece(N2, 4, now_s=18.0)
+    role.catch_up.on_chunk_stored(b"i", 8, 18.0)
+    role.take_piece(N2, 8, now_s=18.1)
+    role.catch_up.on_chunk_stored(b"i", 12, 18.1)
+    assert role.ask(19.1)[4:] == [FetchSnapshot(b"i", 8), *[FetchSnapshot(b"i", 12)] * 2]
+
+
+def test_a_late_answer_does_not_begin_the_state_anew() -> None:
+    """The first question was asked twice, and the sender's state went on in between; what is lost is seen next."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.ask(1.0)
+    role.take_piece(N2, 0, now_s=1.5)
+    role.catch_up.on_chunk_stored(b"i", 4, 1.5)
+    assert role.take_piece(N2, 0, snapshot=b"j") == [(b"i", 0)]
+    assert role.take_piece(N2, 0, snapshot=b"k") == [(b"i", 0), (b"k", 0)]
+
+
+def test_an_answer_that_was_dropped_is_not_waited_for_because_something_else_arrives() -> None:
+    """A leader's values come round after round; that what was asked before them is lost shows in its answers."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 40)
+    peer = role.peers[N2]
+    peer.asked_round, peer.arriving_rounds = 7, 9
+    for now_s in range(9):
+        peer.dropped_before = 7
+        assert role.ask(float(now_s)) == [FetchSnapshot(b"", 0)]
+    peer.dropped_before = 8
+    role.ask(9.0)
+    assert role.ask(10.0) == [FetchSnapshot(b"", 0)] * 2
+
+
+def test_the_state_is_fetched_of_who_applies() -> None:
+    """Who knows as much chosen and applies nothing may be kept from it by a full disk, and from giving its state."""
+    role = Learning(options=SLOW)
+    for node, applied_through in [(N2, 60), (N3, 16)]:
+        role.say(node, 60, 40)
+        role.peers[node].applied_through = Slot(applied_through)
+    role.ask(0.0)
+    assert [outbound.target for outbound in role.turn.sends] == [N2]
+
+
+def test_a_transfer_that_was_given_up_goes_on_where_it_was() -> None:
+    """What has come is kept, if the same peer is asked again; another one is given as much time as that one was."""
+    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0)
+    role.catch_up.on_chunk_stored(b"i", 4, 0.0)
+    for now_s in (1.0, 3.0, 7.0):
+        role.ask(now_s)
+    assert sent(role.turn)[1:] == [FetchSnapshot(b"i", 4)] * 3
+    role.say(N3, 60, 40)
+    for now_s in (11.0, 19.0, 19.1, 35.0):
+        role.ask(now_s)
+    assert [(one.target, one.message) for one in role.turn.sends[4:]] == [
+        (N2, FetchSnapshot(b"i", 4)),
+        (N3, FetchSnapshot(b"", 0)),
+    ]
+
+
+def test_a_witness_asks_often_where_it_may_go_on() -> None:
+    """It gets no answer as long as nobody knows (W1), and is as good as away until then: no wait grows without end."""
+    witness = Membership(1, (N1, N2, N3), described=(Member(N1, is_witness=True),))
+    role = Learning(recovered(membership=witness), PaxosOptions(resend_interval_s=1.0, election_rounds=2))
+    role.say(N2, 60, 40)
+    asked_at = []
+    for now_s in range(60):
+        count = len(role.turn.sends)
+        if len(role.ask(float(now_s))) > count:
+            asked_at.append(now_s)
+    assert max(after - before for before, after in pairwise(asked_at)) <= 5
+
+
+def test_a_dead_peer_with_the_slots_does_not_keep_a_node_from_fetching_the_state() -> None:
+    """The only peer that has the slots is gone: after one wait the state of another is fetched."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 0)
+    role.say(N3, 60, 40)
+    role.ask(0.0)
+    role.ask(1.0)
+    assert [(outbound.target, type(outbound.message)) for outbound in role.turn.sends] == [
+        (N2, LearnRequest),
+        (N3, FetchSnapshot),
+    ]
+
+
+def test_a_peer_whose_link_is_closed_is_not_asked() -> None:
+    """What a closed link's peer once said is of no use until it is back."""
+    role = Learning()
+    role.say(N2, 60, 0)
+    role.peers[N2].close_link()
+    assert role.ask(0.0) == []
+    role.peers[N2].is_link_closed = False
+    assert role.ask(0.0) == [LearnRequest(Slot(1), Slot(60))]
+
+
+def test_a_question_ends_with_the_link_it_was_asked_over() -> None:
+    """The next one goes elsewhere at once."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 0)
+    role.ask(0.0)
+    role.say(N3, 60, 0)
+    role.peers[N2].close_link()
+    role.catch_up.on_link_closed(role.peers[N2], 0.0)
+    role.ask(1.0)
+    assert [outbound.target for outbound in role.turn.sends] == [N2, N3]
+
+
+def test_a_transfer_is_asked_for_again_when_its_link_has_closed() -> None:
+    """At once, from where it was; a peer whose link closes again and again gives way to another."""
+    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0)
+    role.catch_up.on_chunk_stored(b"i", 4, 0.0)
+    role.say(N3, 60, 40)
+    assert role.ask(0.5) == [FetchSnapshot(b"", 0), FetchSnapshot(b"i", 4)]
+    role.catch_up.on_link_closed(role.peers[N3], 0.5)
+    assert role.ask(0.5) == [FetchSnapshot(b"", 0), FetchSnapshot(b"i", 4)]
+    role.catch_up.on_link_closed(role.peers[N2], 0.5)
+    role.ask(0.5)
+    role.ask(0.5)
+    assert [(outbound.target, outbound.message) for outbound in role.turn.sends[2:]] == [(N3, FetchSnapshot(b"", 0))]
+
+
+def test_a_sender_that_dies_while_its_piece_is_stored_is_not_waited_for_as_long_as_that_took() -> None:
+    """The next question is asked over a link that is gone: it gets no answer, however slow the sender was."""
+    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0, now_s=8.0)
+    role.say(N3, 60, 40)
+    role.peers[N2].close_link()
+    role.catch_up.on_link_closed(role.peers[N2], 8.0)
+    role.catch_up.on_chunk_stored(b"i", 4, 8.0)
+    role.ask(9.0)
+    role.ask(9.0)
+    assert [outbound.target for outbound in role.turn.sends] == [N2, N2, N3]
+
+
+def test_a_piece_that_was_damaged_on_its_way_is_not_stored() -> None:
+    """P10: it is counted and asked for again, from the same position."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    good = SnapshotChunk(b"i", Slot(50), 0, checksum(b"data"), False, b"data")
+    role.catch_up.on_snapshot_chunk(role.peers[N2], msgspec.structs.replace(good, data=b"dAta"), 0.0)
+    assert role.turn.chunks_received == []
+    assert role.catch_up.damaged_received_count == 1
+    assert role.ask(1.0) == [FetchSnapshot(b"", 0)] * 2
+    assert role.take_piece(N2, 0) == [(b"i", 0)]
+
+
+def test_a_piece_stored_after_its_transfer_has_ended_asks_for_nothing() -> None:
+    """The state's disk answers when it can; by then another state may be fetched, or none."""
+    role = Learning()
+    role.say(N2, 60, 40)
+    role.ask(0.0)
+    role.take_piece(N2, 0)
+    role.catch_up.on_chunk_stored(b"other", 4, 0.0)
+    assert role.ask(0.0) == [FetchSnapshot(b"", 0)]
+    role.catch_up.end_transfer()
+    role.catch_up.on_chunk_stored(b"i", 4, 0.0)
+    assert sent(role.turn) == [FetchSnapshot(b"", 0)]
+
+
+def test_a_peer_that_answers_another_question_is_asked_last() -> None:
+    """What it teaches is not what is missing here, so somebody else is asked at once."""
+    role = Learning(options=SLOW)
+    role.say(N2, 60, 0)
+    role.ask(0.0)
+    role.say(N3, 60, 0)
+    role.learn(N2, record(7, ballot(1)), chosen_through=60)
+    role.ask(1.0)
+    assert [outbound.target for outbound in role.turn.sends] == [N2, N3]
+
+
+def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
+    """The slots in between are gone here, and a peer that still has them would fill the log but not the state."""
+    role = Learning(recovered(chosen_through=60, compacted_through=40, damaged_chosen=(Slot(40),)))
+    role.say(N2, 60, 0)
+    assert role.catch_up.is_behind
+    assert role.ask(1.0) == [FetchSnapshot(b"", 0)]
+    assert role.take_piece(N2, 0, slot=30) == []  # it would still be below the log
+    role.ask(2.0)
+    assert role.take_piece(N2, 0, slot=55) == [(b"i", 0)]
+    role.install(55)
+    assert not role.catch_up.is_behind
+    assert role.standing.chosen_through == 60
+
+
+def listening() -> Learning:
+    """It has no vote, and has heard n2, which leads, and n3, which follows."""
+    role = Learning(recovered(membership=Membership(2, (N2, N3), (N1,))), options=SLOW)
+    for node in (N2, N3):
+        role.peers[node].reply = HeartbeatReply(
+            1, ballot(1), node == N2, True, True, Slot(0), Slot(0), Slot(0), Slot(0)
+        )  # fmt: skip
+    return role
+
+
+def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
+    """M14: not at the leader, once for each slot, and what is to be told anyway is asked for only after a while."""
+    role = listening()
+    for _ in range(3):
+        role.catch_up.listen()
+    assert [(one.target, one.message) for one in role.turn.sends] == [(N3, LearnRequest(Slot(1), Slot(1024)))]
+    role.turn.sends.clear()
+    role.say(N2, 1, 0)
+    assert role.ask(0.0) == []
+    assert role.ask(1.0) == [LearnRequest(Slot(1), Slot(1))]
+
+
+def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
+    """M14: from memory, one piece at a time, and nothing that it did not ask for."""
+    standing, peers = members(Membership(2, (N1,), (N2, N3)))
+    turn, records = Outbox(N1), [record(slot, ballot(1)) for slot in range(1, 6)]
+    teacher = CatchUpResponder(PaxosOptions(piece_slots_max=2), turn, standing)
+    teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
+    teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
+    teacher.on_learn_request(peers[N3], LearnRequest(Slot(5), Slot(9)))
+    standing.on_chosen(Slot(1))
+    teacher.on_released(records[:1])
+    assert sent(turn) == []
+    standing.on_chosen(Slot(4))
+    teacher.on_released(records[1:4])
+    assert [(one.target, one.message) for one in turn.sends] == [(N2, Learn(Slot(4), tuple(records[1:3])))]
+    peers[N3].close_link()
+    standing.on_chosen(Slot(5))
+    teacher.on_released(records[4:])
+    assert len(turn.sends) == 1
+
+
+def test_who_waits_for_its_disk_listens_to_nothing_more() -> None:
+    """What is taught faster than a slow disk takes it would fill the memory."""
+    role = listening()
+    role.standing.on_taught(Slot(role.catch_up._options.piece_slots_max))
+    role.catch_up.listen()
+    assert role.turn.sends == []

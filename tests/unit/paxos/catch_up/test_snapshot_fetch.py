@@ -1,0 +1,39 @@
+"""Which answers belong to the question for the next chunk of a state, where questions and answers get lost."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.paxos.ballot import Slot
+from replog.paxos.catch_up.snapshot_fetch import Transfer
+from replog.paxos.messages import SnapshotChunk
+from replog.paxos.shared.peers import Peer
+from tests.unit.paxos.build import N2
+
+
+def chunk(snapshot: bytes, position: int) -> SnapshotChunk:
+    return SnapshotChunk(snapshot, Slot(9), position, 0, False, b"data")
+
+
+@pytest.fixture
+def transfer() -> Transfer:
+    """Its first question was asked twice, and has one answer; the second one wants what follows."""
+    transfer = Transfer(Peer(N2), 0.25)
+    transfer.want_next(0.0)
+    transfer.on_no_answer()
+    transfer.take(chunk(b"first", 0), 1.0)
+    transfer.position, transfer.is_storing = 4, False
+    transfer.want_next(1.0)
+    return transfer
+
+
+def test_the_late_answer_to_a_repeated_question_begins_nothing_anew(transfer: Transfer) -> None:
+    """The sender has opened another snapshot for it; whoever took that would begin anew with each late answer."""
+    assert not transfer.is_next(chunk(b"other", 0))
+    assert transfer.is_next(chunk(b"first", 4))
+
+
+def test_after_a_silence_a_state_that_was_begun_anew_is_taken(transfer: Transfer) -> None:
+    """The sender has let go of the old one meanwhile: to wait for that would be without end."""
+    transfer.on_no_answer()
+    assert transfer.is_next(chunk(b"other", 0))

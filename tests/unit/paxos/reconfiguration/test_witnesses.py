@@ -1,0 +1,210 @@
+"""Witnesses: voters that keep the log and no state (W1, W2). Who may be one, what it keeps, and where it goes on."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
+from replog.paxos.catch_up.retention import floor_for, spared_through
+from replog.paxos.effects import NoChange, NoChangeCode
+from replog.paxos.membership import Member, Membership
+from replog.paxos.messages import HeartbeatReply
+from replog.paxos.options import PaxosOptions
+from replog.paxos.reconfiguration.preflight import Preflight
+from replog.paxos.replication.batcher import Batcher
+from replog.paxos.replication.proposer import Proposer
+from replog.paxos.shared.local_state import LocalState
+from replog.paxos.shared.outbox import Outbox
+from replog.paxos.shared.peers import Peers
+from tests.unit.paxos.build import N1, N2, N3, N4, N5, checksum, recovered, standing
+
+from .test_change import Among, led
+
+WITNESSED = Membership(1, (N1, N2, N3), described=(Member(N3, is_witness=True),))
+LEARNING = Membership(2, (N1, N2), (N3,), N4, (Member(N3, is_witness=True),))
+
+
+def known(
+    node: NodeId, *, own: int, floor: int = 0, membership: Membership = WITNESSED, **held: int
+) -> tuple[LocalState, Peers]:
+    """What a node knows that has come to slot ``own``, where the others last said to have come to ``held``."""
+    begun = recovered(membership=membership, chosen_through=own, compacted_through=floor)
+    peers = Peers(node, membership)
+    for name, through in held.items():
+        at = Slot(through)
+        reply = HeartbeatReply(1, BALLOT_ZERO, False, True, True, at, at, at, Slot(0))
+        peers[NodeId(int(name.removeprefix("n")))].hear(reply, 1, asked_at_s=0.0)
+    return standing(begun, node=node), peers
+
+
+def asked(standing: LocalState, peers: Peers, *, barrier: int) -> Preflight:
+    """What a leader looks at whose barrier stands there."""
+    options, outbox = PaxosOptions(), Outbox(N1)
+    proposer = Proposer(options, outbox, standing, peers, Batcher(options), checksum)
+    proposer.barrier_slot = Slot(barrier)
+    return Preflight(options, standing, peers, proposer, None)  # type: ignore[arg-type]  # the election is not asked
+
+
+def test_a_witness_keeps_what_a_state_lacks() -> None:
+    """W1: whoever is down holds its log back; whoever was never heard of, too."""
+    assert spared_through(*known(N3, own=90, n1=95, n2=40)) == 40
+    assert spared_through(*known(N3, own=90, n1=95)) == 0
+    assert spared_through(*known(N3, own=90, n1=95, n2=94)) == 90
+
+
+def test_a_log_keeps_what_neither_all_states_nor_all_witnesses_have() -> None:
+    """W2: either will do."""
+    assert spared_through(*known(N1, own=90, n2=40, n3=60)) == 60
+    assert spared_through(*known(N1, own=90, n2=70, n3=60)) == 70
+    assert spared_through(*known(N1, own=90, n2=40)) == 40
+
+
+def test_without_witnesses_a_state_takes_the_place_of_the_log() -> None:
+    """Whoever is away fetches one."""
+    assert spared_through(*known(N1, own=90, membership=Membership(1, (N1, N2, N3)))) == 90
+
+
+def test_a_log_is_kept_for_a_witness_before_it_votes() -> None:
+    """W2: else it would get its vote below a floor, and let go of what n2 lacks to go on there."""
+    assert spared_through(*known(N1, own=90, membership=LEARNING, n2=40, n3=70)) == 70
+    assert spared_through(*known(N1, own=90, membership=LEARNING, n2=90, n3=70)) == 90
+
+
+def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> None:
+    """What was dropped before it joined it has to have passed; the leader's barrier stands above its joining."""
+    begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=70)
+    preflight = asked(begun, peers, barrier=85)
+    found = preflight._unkept(frozenset({N1, N2, N3}), LEARNING.described)
+    assert found is not None
+    assert (found.code, found.may_pass, found.reason) == (NoChangeCode.BEHIND, True, "n3 has not caught up yet")
+    begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=85)
+    assert asked(begun, peers, barrier=85)._unkept(frozenset({N1, N2, N3}), LEARNING.described) is None
+
+
+def test_a_witness_goes_on_at_a_floor_that_all_states_have_passed() -> None:
+    """W2 says so of a floor that it made; one that came with a peer's state says nothing."""
+    assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(0)) == 50
+    assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(50)) == 0
+    assert floor_for(*known(N1, own=90, floor=50, n2=50, n3=20), N3, Slot(50)) == 50
+    assert floor_for(*known(N1, own=90, floor=50, n3=60), N3, Slot(0)) == 0, "it had that, and has lost it"
+    assert floor_for(*known(N1, own=90, floor=50), N3, Slot(0)) == 0, "nobody knows what it has"
+
+
+def test_a_witness_without_a_vote_begins_anywhere() -> None:
+    assert floor_for(*known(N1, own=90, membership=LEARNING), N3, Slot(0)) == 90
+
+
+def test_whoever_is_no_member_lets_go_of_nothing() -> None:
+    """M9: a witness that was replaced is needed for its log, until all states have come so far."""
+    replaced = Membership(2, (N1, N2, N4), (), N5, (Member(N4, is_witness=True),))
+    assert spared_through(*known(N3, own=90, membership=replaced, n1=90, n2=40, n4=90)) == 0
+
+
+def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
+    """n2 is away. If n4 took the place of the witness n3, what n2 lacks would be in the state of n1 alone."""
+    described = (Member(N3, is_witness=True), Member(N4, is_witness=True))
+    learning = Membership(2, (N1, N2, N3), (N4,), N5, described)
+    begun, peers = known(N1, own=90, membership=learning, n2=40, n3=90, n4=90)
+    preflight = asked(begun, peers, barrier=80)
+    peers[N4].compacted_through = Slot(80)
+    found = preflight._unkept(frozenset({N1, N2, N4}), described)
+    assert found is not None
+    assert (found.code, found.may_pass, "n2 lacks" in found.reason) == (NoChangeCode.BEHIND, True, True)
+    assert preflight._unkept(frozenset({N1, N2, N3}), described) is None, "it kept what n2 lacks"
+    peers[N4].compacted_through = Slot(40)
+    assert preflight._unkept(frozenset({N1, N2, N4}), described) is None
+
+
+# --- who may be one ---
+
+
+def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...], *witnesses: NodeId) -> NoChange:
+    leader = trio.replicas[trio.leader()]
+    found = leader.change_members(voters, learners, None, [Member(node, is_witness=True) for node in witnesses])
+    assert found is not None
+    return found
+
+
+def test_who_keeps_a_state_is_no_witness() -> None:
+    """What it has would be of no use, and others may count on it."""
+    trio, leader = led()
+    assert refusal(trio, leader.membership.voters, (N4,), N2).code is NoChangeCode.KEEPS_STATE
+
+
+def test_more_than_half_of_the_voters_keep_the_state() -> None:
+    """Else a quorum could have one copy of it."""
+    trio, leader = led()
+    voters = leader.membership.voters
+    assert leader.change_members(voters, (N4, N5), None, [Member(node, is_witness=True) for node in (N4, N5)]) is None
+    trio.run(1.0)
+    leader = trio.replicas[trio.leader()]
+    assert leader.membership.witnesses == (N4, N5)
+    for few in ((N1, N4), (N1, N2, N4, N5), (N4,)):
+        found = refusal(trio, few, ())
+        assert (found.code, "have to keep the state" in found.reason) == (NoChangeCode.FEW_STATES, True)
+    assert refusal(trio, (N1, N2, N4), ()).code is NoChangeCode.BEHIND
+
+
+def test_a_witness_stays_one() -> None:
+    """A later word about its address does not say that it has a state."""
+    trio, leader = led()
+    voters = leader.membership.voters
+    assert leader.change_members(voters, (N4,), None, [Member(N4, "a:1", is_witness=True)]) is None
+    trio.run(1.0)
+    leader = trio.replicas[trio.leader()]
+    assert leader.change_members(voters, (N4,), None, [Member(N4, "b:1")]) is None
+    trio.run(1.0)
+    assert trio.replicas[trio.leader()].membership.described_as(N4) == Member(N4, "b:1", b"", True)
+
+
+def test_a_membership_has_a_voter_with_a_state() -> None:
+    """Nobody could lead it."""
+    with pytest.raises(ValueError, match="keeps the state"):
+        Membership(1, (N1,), described=(Member(N1, is_witness=True),))
+
+
+def test_a_member_of_an_older_log_is_no_witness() -> None:
+    """Its record has no such field."""
+    stored = msgspec.msgpack.encode([1, "a:1", b"x"])
+    assert msgspec.msgpack.decode(stored, type=Member) == Member(N1, "a:1", b"x")
+
+
+# --- who may lead, and who may go ---
+
+
+def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
+    """M9: a quorum of a leader and a witness has followed the change, and what the other one lacks may be elsewhere."""
+    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio.down.add(N2)
+    trio.run(2.0)
+    leader = trio.replicas[N1]
+    assert (leader.is_leading, leader.is_settled) == (True, False)
+    assert leader.floor_for(N4, Slot(0)) == BEFORE_LOG
+    trio.down.clear()
+    trio.run(1.0)
+    assert (leader.is_leading, leader.is_settled) == (True, True)
+    assert leader.floor_for(N4, Slot(0)) == leader.standing.chosen_through
+
+
+def test_who_may_be_wiped_may_be_wiped_under_the_next_leader() -> None:
+    """What all states have followed they have followed, though one of them is away by now."""
+    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio.run(1.0)
+    leader = trio.replicas[trio.leader()]
+    assert leader.change_members(WITNESSED.voters, (N4,)) is None
+    trio.run(1.0)
+    first = trio.leader()
+    assert trio.replicas[first].is_settled
+    trio.down.add(first)
+    trio.run(2.0)
+    assert trio.replicas[trio.leader()].is_settled
+
+
+def test_a_witness_never_leads() -> None:
+    """It has no state to serve from, however long the others are away."""
+    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio.down.add(N1)
+    trio.run(2.0)
+    assert trio.leader() == N2
+    assert trio.replicas[N2].transfer_leadership(N3) is not None

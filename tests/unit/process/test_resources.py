@@ -1,0 +1,411 @@
+"""What a process lacks for a moment is told from what is wrong with a disk."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import lmdb
+import pytest
+
+from replog import ReplicaConfig, open_replica
+from replog.errors import AddressSpaceFull, Lacking, ReplogError
+from replog.node.monitoring import status
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.membership import Membership
+from replog.ports import free_ports
+from replog.process import resources
+from replog.process.resources import (
+    ADDRESS_SPACE_MIN,
+    COMMAND_MEMORY_BYTES,
+    lack_of,
+    lacking,
+    small_limits,
+    take_descriptors,
+)
+from replog.storage.datadir.known_peers import KnownPeers
+from replog.storage.datadir.layout import format_directory, open_directory
+from replog.storage.files.fail_stop import Failure
+from replog.storage.lmdb import environment
+from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_reading, enlarge_map, open_environment
+from replog.storage.log.environment import create_log
+from replog.storage.log.interface import Identity
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import records_beside
+from tests.unit.node.machines import Ledger
+
+MEMBERSHIP = Membership(1, (NodeId(1),))
+LACKS = [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EINTR, errno.EAGAIN]
+
+
+@pytest.mark.parametrize("code", LACKS)
+def test_a_lack_is_known_whoever_says_it(code: int) -> None:
+    """The system with a number, LMDB in the system's words."""
+    assert lack_of(OSError(code, os.strerror(code))) == code
+    assert lack_of(lmdb.Error(f"/data/log: {os.strerror(code)}")) == code
+
+
+@pytest.mark.parametrize("error", [OSError(errno.EIO, "x"), OSError(errno.ENOSPC, "x"), lmdb.CorruptedError("x"), None])
+def test_a_failed_disk_is_no_lack(error: BaseException | None) -> None:
+    """Nor is a full one."""
+    assert lack_of(error) == 0
+    assert error is None or lacking("x", error) is None
+
+
+def test_no_thread_and_no_memory_are_lacks() -> None:
+    """As the interpreter says them."""
+    assert lack_of(RuntimeError("can't start new thread")) == errno.EAGAIN
+    assert lack_of(MemoryError()) == errno.ENOMEM
+    assert lack_of(RuntimeError("something else")) == 0
+
+
+def broken_open(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    """Nothing can be opened any more."""
+
+    def refuse(*_arguments: Any, **_named: Any) -> Any:
+        raise OSError(code, os.strerror(code))
+
+    def refuse_lmdb(*_arguments: Any, **_named: Any) -> Any:
+        raise lmdb.Error(f"/data: {os.strerror(code)}")
+
+    monkeypatch.setattr(os, "open", refuse)
+    monkeypatch.setattr(Path, "open", refuse)
+    monkeypatch.setattr(environment.lmdb, "open", refuse_lmdb)
+
+
+def said(error: ReplogError) -> str:
+    """It is a lack, it says so, and advises to touch nothing that is stored; nor to start a node, since a command may
+    have been what lacked it."""
+    assert isinstance(error, Lacking)
+    assert error.exit_code == 3
+    text = str(error)
+    assert "Nothing stored is at fault" in text
+    assert "remove" not in text
+    assert "dmesg" not in text
+    assert "start the node" not in text
+    return text
+
+
+@pytest.mark.parametrize("code", LACKS)
+def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    """Directory, log, state and the memory of peers; as soon as the lack has passed all of it opens."""
+    path = tmp_path / "data"
+    format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    LmdbStateStore.open(path / "state").close()
+    directory = open_directory(path)
+    for opened in (
+        lambda: open_directory(path),
+        directory.open_log,
+        lambda: LmdbStateStore.open(path / "state"),
+        lambda: format_directory(tmp_path / "other", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP),
+    )[: 3 if code == errno.EACCES else 4]:  # where nobody may make a folder is a wrong place for a new one
+        with monkeypatch.context() as broken:
+            broken_open(broken, code)
+            with pytest.raises(ReplogError) as raised:
+                opened()
+        said(raised.value)
+    directory.open_log().close()
+    LmdbStateStore.open(path / "state").close()
+    directory.close()
+
+
+@pytest.mark.parametrize("folder", ["", "log", "state"])
+def test_a_file_system_that_is_mounted_for_reading_only_is_a_lack(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str
+) -> None:
+    """To be mounted otherwise; nothing is to be removed, whichever part of a directory lies on it."""
+    format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    LmdbStateStore.open(tmp_path / "data/state").close()
+    real = os.open
+
+    def refuse(path: Any, flags: int, *arguments: Any, **named: Any) -> int:
+        if flags & (os.O_RDWR | os.O_WRONLY | os.O_CREAT) and Path(path).parent == tmp_path / "data" / folder:
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(path))
+        return real(path, flags, *arguments, **named)
+
+    def open_all() -> None:
+        with closing(open_directory(tmp_path / "data")) as directory:
+            directory.open_log().close()
+            LmdbStateStore.open(directory.state_path)
+
+    monkeypatch.setattr(os, "open", refuse)
+    with pytest.raises(Lacking, match=r"Read-only file system.*mount that file system for writing") as raised:
+        open_all()
+    assert "remove" not in str(raised.value)
+
+
+def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not now, since whom this node has met must not be forgotten; and the node goes on."""
+    peers = KnownPeers(tmp_path)
+    with monkeypatch.context() as broken:
+        broken_open(broken, errno.EMFILE)
+        assert "can't be remembered at this moment" in peers.refusal_of(NodeId(2), b"2" * 16)
+    assert peers.refusal_of(NodeId(2), b"2" * 16) == ""
+    assert "another incarnation" in KnownPeers(tmp_path).refusal_of(NodeId(2), b"3" * 16)
+
+
+def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
+    """Whatever it is that makes no file: it ends so that it is started again, and starts when there is room."""
+    path = tmp_path / "data"
+    format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    peers = KnownPeers(path)
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    for opened in (lambda: open_directory(path), lambda: LmdbStateStore.open(path / "state")):
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
+        try:
+            with pytest.raises(ReplogError) as raised:
+                opened()
+            refusal = peers.refusal_of(NodeId(2), b"2" * 16)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+        assert "make room" in said(raised.value)
+        assert "can't be remembered at this moment" in refusal
+        opened().close()
+
+
+def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
+    """It is made anew beside what was put in place; nobody is told to remove that for want of a few blocks."""
+    path = tmp_path / "data"
+    format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    LmdbStateStore.open(path / "state").close()
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    with closing(open_directory(path)) as directory:
+        directory.open_log().close()
+        for opened in (directory.open_log, lambda: LmdbStateStore.open(path / "state")):
+            for folder in ("log", "state"):
+                (path / folder / READERS_FILE).unlink(missing_ok=True)
+            resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
+            try:
+                with pytest.raises(ReplogError) as raised:
+                    opened()
+            finally:
+                resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+            assert "make room" in said(raised.value)
+            opened().close()
+
+
+def test_the_scrub_of_the_state_needs_no_descriptor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It runs each second, and a crowd may have taken them all."""
+    store = LmdbStateStore.open(tmp_path / "state")
+    with monkeypatch.context() as broken:
+        broken_open(broken, errno.EMFILE)
+        store.scrub(b"")
+    store.close()
+
+
+@contextmanager
+def address_space(left_bytes: int) -> Iterator[None]:
+    """This process may map so much more, and nothing beyond it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
+    mapped_bytes = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
+    resource.setrlimit(resource.RLIMIT_AS, (mapped_bytes + left_bytes, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
+
+
+def test_a_map_that_can_not_grow_stays(tmp_path: Path) -> None:
+    """LMDB gives up the old one first: whoever read it afterwards took the state for damaged, or was killed."""
+    path = tmp_path / "log"
+    path.mkdir()
+    create_log(path, Identity(bytes(16), NodeId(1), bytes(16), MEMBERSHIP))
+    env = open_environment(path, 2**24)
+    with address_space(2**28):
+        with pytest.raises(Lacking) as raised:
+            enlarge_map(env, 2**30)
+        said(raised.value)
+        begin_reading(env).abort()
+        enlarge_map(env, 2**25)
+    assert env.info()["map_size"] == 2**25
+    env.close()
+
+
+def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> None:
+    """A node that ran with a limit also starts with it, and a command that looks at its directory needs no more."""
+    path = tmp_path / "data"
+    format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    store = LmdbStateStore.open(path / "state")
+    store.put_record(b"a", b"1")
+    store.begin_flush(Slot(1))
+    store.flush()
+    store.close()
+    with address_space(2**25), closing(open_directory(path)) as directory:
+        with records_beside(path / "state") as records:
+            assert records.get_record(b"a") == b"1"
+        directory.open_log().close()
+        store = LmdbStateStore.open(path / "state")
+        assert store.get_record(b"a") == b"1"
+        store.close()
+
+
+def test_a_state_is_sent_where_address_space_is_short(tmp_path: Path) -> None:
+    """The map is made larger for a snapshot as far as there is room."""
+    store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
+    with address_space(2**28):
+        snapshot = store.open_snapshot()
+        assert snapshot.read(0, 2**20)[1]
+        snapshot.close()
+        assert store.get(b"absent") is None
+    store.close()
+
+
+def test_a_flush_waits_for_address_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As for a disk, which is not at fault: nothing was written, reads go on, and it is tried again."""
+    store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
+    store.write({b"%d" % number: bytes(2**20) for number in range(4)})
+    store.begin_flush(Slot(1))
+    with monkeypatch.context() as short:
+        short.setattr(environment.mmap, "mmap", lambda *_, **__: lacking_memory())
+        with pytest.raises(AddressSpaceFull, match="no room for a map"):
+            store.flush()
+        assert store.get_record(b"absent") is None
+    store.flush()
+    store.end_flush()
+    assert store.get(b"3") == bytes(2**20)
+    store.close()
+
+
+def lacking_memory() -> None:
+    raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+
+
+def test_a_lack_in_a_write_stays_a_lack(tmp_path: Path) -> None:
+    """Also where it was told as one before it came to the store; and an environment that closed itself is no damage."""
+    assert isinstance(Failure().of(tmp_path, Lacking("no room")), Lacking)
+    assert lack_of(lmdb.Error("Attempt to operate on closed/deleted/dropped object.")) == errno.ENOMEM
+
+
+def test_the_size_of_the_stores_counts_for_the_limit_of_address_space() -> None:
+    """What is enough for a small state is little for a large one."""
+    with address_space(2 * ADDRESS_SPACE_MIN):
+        assert "address space" not in "".join(small_limits())
+        assert "address space" in "".join(small_limits(2 * ADDRESS_SPACE_MIN))
+
+
+def test_a_process_that_can_not_run_every_command_says_so() -> None:
+    """Before a command shows it; what sets the limit is not asked."""
+    assert "that a command may take" not in "".join(small_limits())
+    with address_space(COMMAND_MEMORY_BYTES // 2):
+        assert "that a command may take" in "".join(small_limits())
+
+
+def test_a_small_cgroup_limit_is_reported_but_explains_no_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a command that asks for an absurd amount would stop every node in a small container."""
+    monkeypatch.setattr(resources, "_last_memory_probe", None)
+    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**29)
+    assert "cgroup memory limit (536,870,912 bytes)" in "".join(small_limits())
+    assert resources.has_memory(COMMAND_MEMORY_BYTES)
+    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**32)
+    assert "cgroup" not in "".join(small_limits())
+
+
+def test_the_memory_probe_touches_no_memory_and_respects_the_data_limit() -> None:
+    """The debug allocator of ``-X dev`` fills whatever it allocates, which shows as page faults."""
+    program = """
+import resource
+from replog.process.resources import has_memory
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+print(has_memory(2**30), resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 100)
+resource.setrlimit(resource.RLIMIT_DATA, (2**29, 2**29))
+print(has_memory(2**30))
+"""
+    done = subprocess.run([sys.executable, "-X", "dev", "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["True", "True", "False"]
+
+
+async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node probes again once the result is older than the interval."""
+    probes: list[int] = []
+    monkeypatch.setattr(resources, "has_memory", lambda size: probes.append(size) or True)
+    monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", float("inf"))
+    format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{free_ports(1)[0]}"})
+    async with open_replica(config, Ledger()) as replica:
+        for _ in range(3):
+            replica.status()
+        assert len(probes) == 1
+        monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", 0.0)
+        replica.status()
+        assert len(probes) == 2
+
+
+def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever reads shortly gives the place back; if nobody does, that is a lack, and no failed disk."""
+    monkeypatch.setattr(environment, "READERS_MAX", 4)
+    monkeypatch.setattr(environment, "_FULL_PAUSE_S", 0.0)
+    path = tmp_path / "log"
+    path.mkdir()
+    create_log(path, Identity(bytes(16), NodeId(1), bytes(16), MEMBERSHIP))
+    env = open_environment(path, 2**24)
+    others = [env.begin() for _ in range(4)]
+    with pytest.raises(Lacking, match="others read it"):
+        begin_reading(env)
+    monkeypatch.setattr(environment.time, "sleep", lambda _seconds: others.pop().abort())
+    begin_reading(env).abort()
+    for other in others:
+        other.abort()
+    env.close()
+
+
+def test_a_process_of_the_same_id_in_another_container_is_no_damage(tmp_path: Path) -> None:
+    """LMDB marks whoever reads with a lock at the place of its process id, and each container counts from 1."""
+    path = tmp_path / "data"
+    format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
+    LmdbStateStore.open(path / "state").close()
+    directory = open_directory(path)
+    mark = (
+        "import fcntl, sys\n"
+        "files = [open(name, 'r+b') for name in sys.argv[2:]]\n"
+        "for file in files: fcntl.lockf(file, fcntl.LOCK_EX, 1, int(sys.argv[1]))\n"
+        "print('reads', flush=True); sys.stdin.read()"
+    )
+    words = [sys.executable, "-c", mark, str(os.getpid()), path / "log" / "lock.mdb", path / "state" / "lock.mdb"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout is not None
+        assert other.stdout.readline() == b"reads\n"
+        for opened in (directory.open_log, lambda: LmdbStateStore.open(path / "state")):
+            with pytest.raises(ReplogError) as raised:
+                opened()
+            assert "docker exec" in said(raised.value)
+        other.communicate()
+    directory.open_log().close()
+    LmdbStateStore.open(path / "state").close()
+    directory.close()
+
+
+def test_a_thousand_look_at_a_time(tmp_path: Path) -> None:
+    """Beside the owner, who needs a few places of the table himself."""
+    assert environment.READERS_MAX >= 1024
+    path = tmp_path / "log"
+    path.mkdir()
+    create_log(path, Identity(bytes(16), NodeId(1), bytes(16), MEMBERSHIP))
+    assert (path / DATA_FILE).exists()
+    env = open_environment(path, 2**24)
+    assert env.info()["max_readers"] >= 1024
+    env.close()
+
+
+def test_the_soft_limit_is_raised_and_never_lowered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only a dedicated process raises it, and at most to the hard limit."""
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (200, before[1]))
+        monkeypatch.setattr(resources, "is_process_dedicated", lambda: False)
+        assert take_descriptors(300) == 200
+        monkeypatch.setattr(resources, "is_process_dedicated", lambda: True)
+        assert take_descriptors(300) == 300
+        assert take_descriptors(250) == 300
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (300, before[1])
+        assert take_descriptors(2**40) == before[1]
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, before)

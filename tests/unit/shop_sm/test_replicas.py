@@ -1,0 +1,103 @@
+"""Nobody sends commands that some replicas would not do."""
+
+from __future__ import annotations
+
+import inspect
+from pathlib import Path
+from unittest.mock import AsyncMock, patch
+
+import attrs
+import msgspec
+import pytest
+import trio
+
+from replog.errors import Refused
+from replog.state_machine import StateView
+from shop_sm import Shop, ShopClient, commands, replicas
+from shop_sm.commands import COMMANDS_VERSION
+from shop_sm.queries import CommandsQuery, decode_query
+from shop_sm.replicas import CheckedLog, Survey, look_at_replicas, wait_for_replicas
+from tests.unit.node.stage import eventually, stage
+
+WRITTEN = Path(__file__).with_name("commands.txt")
+
+
+class OlderShop(Shop):
+    """Of the release before replicas were asked."""
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        if isinstance(decode_query(request), CommandsQuery):
+            raise msgspec.ValidationError("Invalid value 17")
+        return super().query(view, request)
+
+
+def test_a_new_command_or_field_has_a_new_version() -> None:
+    """``commands.txt`` has each field with the version that brought it. What is missing there is new: raise
+    ``COMMANDS_VERSION``, and write it down under that."""
+    written = [line.split() for line in WRITTEN.read_text().splitlines()]
+    known = [f"{name}.{field}" for _, name, *fields in written for field in fields or [""]]
+    structs = [
+        (name, kind) for name, kind in inspect.getmembers(commands, inspect.isclass) if issubclass(kind, msgspec.Struct)
+    ]
+    assert sorted(known) == sorted(
+        f"{name}.{field}" for name, kind in structs for field in kind.__struct_fields__ or [""]
+    )
+    assert max(int(version) for version, *_ in written) == COMMANDS_VERSION
+
+
+async def test_nothing_is_sent_while_a_replica_is_older(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Whoever sends a few commands is refused, whoever serves waits and then begins; who is down holds nobody up."""
+    monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
+    async with (
+        stage(tmp_path, machine=lambda number: OlderShop() if number > 1 else Shop()) as cluster,
+        cluster.client(1) as log,
+        trio.open_nursery() as nursery,
+    ):
+        assert await look_at_replicas(log, 5.0) == Survey(("n2", "n3"), ())
+        shop = ShopClient(CheckedLog(log))
+        assert (await shop.totals()).currencies == []
+        with pytest.raises(Refused, match="runs on n2, n3; update all replicas first"):
+            await shop.register_customer("c-1", "Ann")
+
+        nursery.start_soon(wait_for_replicas, log)
+        await eventually(lambda: "runs on n2, n3;" in caplog.text)
+        await cluster[2].stop()
+        cluster[2].machine = Shop()
+        await cluster[2].start()
+        await eventually(lambda: "runs on n3;" in caplog.text)
+        assert nursery.child_tasks
+        await cluster[3].stop()
+        await eventually(lambda: not nursery.child_tasks)
+        assert "n3 did not answer" in caplog.text
+        await shop.register_customer("c-1", "Ann")
+    assert caplog.text.count("waiting to begin") <= 3
+
+
+async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It may be an older one that goes on a second later; one that hangs for long is as good as down."""
+    monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
+    monkeypatch.setattr(replicas, "ANSWERED_WITHIN_S", 0.5)
+    monkeypatch.setattr(replicas, "HANGING_LOOKS", 2)
+    async with stage(tmp_path, machine=lambda _number: Shop()) as cluster, cluster.client(1) as log:
+        await cluster[3].stop()
+        host, port = cluster[3].address.rsplit(":", 1)
+        (hung,) = await trio.open_tcp_listeners(int(port), host=host)
+        async with hung:
+            found = await look_at_replicas(log, 0.5)
+            assert found == Survey((), ("n3",), ("n3",))
+            await wait_for_replicas(log)
+    assert "waiting to begin: n3 accepts connections but does not answer" in caplog.text
+    assert "n3 did not answer" in caplog.text
+
+
+async def test_another_clusters_node_is_no_older_replica(tmp_path: Path) -> None:
+    """It may have the address of a member that is gone for good."""
+    async with stage(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
+        assert (await look_at_replicas(log, 5.0)).older == ("n1", "n2", "n3")
+        of_another = attrs.evolve(await log.status(), cluster_id="00" * 16)
+        with patch.object(log, "status", AsyncMock(return_value=of_another)):
+            assert await look_at_replicas(log, 5.0) == Survey((), ("n1", "n2", "n3"))

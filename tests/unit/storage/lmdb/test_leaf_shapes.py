@@ -1,0 +1,98 @@
+"""A leaf that is known by its shape is judged as if it had been looked at record by record."""
+
+from __future__ import annotations
+
+import struct
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from crc32c import crc32c
+
+from replog.errors import Damaged
+from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.effects import LogWrite
+from replog.paxos.messages import AcceptedSlot
+from replog.storage.datadir.layout import LOG_FOLDER
+from replog.storage.lmdb.environment import DATA_FILE
+from replog.storage.lmdb.page_check import NODE_HEADER_BYTES, LeafShapes, PageReport, check_pages
+from replog.storage.log.environment import LOG_LAYOUT
+from replog.storage.log.lmdb_store import LmdbLogStore
+from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
+from tests.system.faults.acknowledged import LIMITS
+from tests.system.faults.directories import formatted
+
+PAGE_BYTES = 4096
+HEADER_BYTES = 16
+BRANCH, LEAF = 1, 2
+BALLOT = Ballot(1, NodeId(1))
+
+
+@pytest.fixture
+def file(quick_path: Path) -> bytearray:
+    """A log of three slots, each of which fills two leaves."""
+    folder = formatted(quick_path / "node") / LOG_FOLDER
+    value = bytes(4 * PIECE_BYTES - SLOT_HEADER_BYTES)
+    records = tuple(AcceptedSlot(Slot(slot), BALLOT, crc32c(value), value) for slot in (1, 2, 3))
+    with closing(LmdbLogStore.open(folder, None, LIMITS)) as log:
+        log.recover()
+        log.write([LogWrite(BALLOT, records, None)])
+    return bytearray((folder / DATA_FILE).read_bytes())
+
+
+def verdict(file: bytearray, reads: list[int] | None = None) -> PageReport | str:
+    def read(offset: int, length: int) -> bytes:
+        if reads is not None:
+            reads.append(length)
+        return bytes(file[offset : offset + length])
+
+    try:
+        return check_pages(read, len(file), LOG_LAYOUT)
+    except Damaged as error:
+        return str(error)
+
+
+def structure_of(file: bytearray) -> list[int]:
+    """The places of all bytes of the tree of slots but its values."""
+    places: list[int] = []
+    for page in range(2 * PAGE_BYTES, len(file), PAGE_BYTES):
+        _number, _pad, flags, lower, upper = struct.unpack_from("<QHHHH", file, page)
+        if flags == BRANCH or (flags == LEAF and PAGE_BYTES - upper > 2 * PIECE_BYTES):
+            places += range(page, page + lower)
+            for start in struct.unpack_from(f"<{(lower - HEADER_BYTES) // 2}H", file, page + HEADER_BYTES):
+                places += range(page + start, page + min(start + NODE_HEADER_BYTES + SLOT_KEY_BYTES, PAGE_BYTES))
+    return places
+
+
+def verdicts_of_flips(file: bytearray) -> list[PageReport | str]:
+    found = []
+    for place in structure_of(file):
+        for bit in range(8):
+            file[place] ^= 1 << bit
+            found.append(verdict(file))
+            file[place] ^= 1 << bit
+    return found
+
+
+def test_every_flipped_bit_has_the_same_verdict_without_shapes(
+    file: bytearray, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In the headers and keys of leaves that are all alike, and in the branch above them."""
+    by_shapes = verdicts_of_flips(file)
+    monkeypatch.setattr(LeafShapes, "keys_of", lambda *_: None)
+    assert by_shapes == verdicts_of_flips(file)
+    assert sum("keys out of order" in str(one) for one in by_shapes) > 500
+
+
+def test_leaves_that_are_alike_are_looked_at_once_and_read_together(
+    file: bytearray, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else the test above compares the slow way with itself, and a full log takes three times as long to open."""
+    learned: list[bytes] = []
+    reads: list[int] = []
+    learn = LeafShapes.learn
+    monkeypatch.setattr(LeafShapes, "learn", lambda self, page, *more: learned.append(page) or learn(self, page, *more))
+    report = verdict(file, reads)
+    assert isinstance(report, PageReport)
+    assert (report.entries, len(learned)) == (12, 1)
+    assert max(reads) >= 4 * PAGE_BYTES

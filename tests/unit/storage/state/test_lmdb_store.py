@@ -1,0 +1,796 @@
+"""The durable state store: its file, its map, its disk, its crashes."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import os
+import random
+import resource
+import shutil
+import subprocess
+import sys
+import threading
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from replog.errors import Damaged, StorageError, StorageFull
+from replog.paxos.ballot import Slot
+from replog.storage.lmdb.environment import held_folder, put_in_place
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.storage.state.read_only import snapshot_beside
+from tests.unit.storage.log.test_space import small_disk
+from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
+from tests.unit.storage.state_writer import Acknowledged, check
+
+ROOT = Path(__file__).parents[4]
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    return tmp_path / "state"
+
+
+def open_store(path: Path) -> LmdbStateStore:
+    return LmdbStateStore.open(path, map_step_bytes=STEP_BYTES)
+
+
+@contextmanager
+def full_disk(file: Path, left_bytes: int = 0) -> Iterator[None]:
+    """No file of this process may grow beyond the size that ``file`` has."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (file.stat().st_size + left_bytes, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+
+
+# --- opening ---
+
+
+def test_the_folder_is_private_and_holds_one_file(path: Path) -> None:
+    """Nobody else reads the state, and nothing of making it is left."""
+    open_store(path).close()
+    assert path.stat().st_mode & 0o777 == 0o700
+    assert sorted(file.name for file in path.iterdir()) == ["data.mdb", "lock.mdb"]
+    assert (path / "data.mdb").stat().st_mode & 0o777 == 0o600
+
+
+def test_making_it_may_be_interrupted(path: Path) -> None:
+    """Until the file has its name there is no state, so making it begins again."""
+    open_store(path).close()
+    (path / "fresh").mkdir()
+    (path / "data.mdb").rename(path / "fresh" / "data.mdb")
+    store = open_store(path)
+    assert contents(store) == ({}, {}, 0)
+    store.close()
+    assert not (path / "fresh").exists()
+
+
+def test_a_truncated_file_is_damage(path: Path) -> None:
+    """LMDB would kill the process when it reads beyond the end."""
+    store = open_store(path)
+    fill(store, 3000, 1)
+    store.close()
+    data = (path / "data.mdb").read_bytes()
+    for size in (len(data) // 8, 8192, 4096, 100, 0):
+        (path / "data.mdb").write_bytes(data[:size])
+        with pytest.raises(Damaged, match=r"data\.mdb is damaged.*truncated.*other nodes"):
+            open_store(path)
+
+
+@pytest.mark.parametrize("page", [0, 1])
+def test_a_zeroed_root_page_is_damage(path: Path, page: int) -> None:
+    """It is never taken for an empty state."""
+    open_store(path).close()
+    with (path / "data.mdb").open("r+b") as file:
+        file.seek(page * 4096)
+        file.write(bytes(4096))
+    with pytest.raises(Damaged, match=rf"root page {page} is overwritten"):
+        open_store(path)
+
+
+def test_a_flipped_position_is_damage(path: Path) -> None:
+    """Where the state stands has a checksum."""
+    store = open_store(path)
+    flush(store, 77)
+    stored = store._environment.record(b"position")
+    assert stored is not None
+    store.close()
+    data = bytearray((path / "data.mdb").read_bytes())
+    at = data.index(stored)
+    for offset in range(len(stored)):
+        damaged = bytearray(data)
+        damaged[at + offset] ^= 4
+        (path / "data.mdb").write_bytes(damaged)
+        with pytest.raises(Damaged, match="checksum"):
+            open_store(path)
+
+
+def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> None:
+    """It would go back one flush; the numbers of the two root pages are neighbours."""
+    store = open_store(path)
+    flush(store, 1)
+    flush(store, 2)
+    store.close()
+    data = bytearray((path / "data.mdb").read_bytes())
+    numbers = [int.from_bytes(data[page * 4096 + 144 : page * 4096 + 152], "little") for page in (0, 1)]
+    older = numbers.index(min(numbers))
+    data[older * 4096 + 144 + 1] ^= 1
+    (path / "data.mdb").write_bytes(data)
+    with pytest.raises(Damaged, match="no sequence of writes leaves behind"):
+        open_store(path)
+
+
+def test_a_newest_root_page_that_says_it_is_the_oldest_is_finished(path: Path) -> None:
+    """A flush without its number in the root page is whole: going back behind it could go below the log's floor."""
+    store = open_store(path)
+    for through in range(1, 5):
+        fill(store, 50, through)
+    while store._environment.position.transaction % 4 != 2:
+        store.close()
+        store = open_store(path)
+        fill(store, 50, store.durable_through + 1)
+    store.close()
+    store = open_store(path)
+    newest, before = store._environment.position.transaction, contents(store)
+    store.close()
+    data = bytearray((path / "data.mdb").read_bytes())
+    at = newest % 2 * 4096 + 144
+    assert int.from_bytes(data[at : at + 8], "little") == newest
+    data[at] ^= 2
+    (path / "data.mdb").write_bytes(data)
+    store = open_store(path)
+    assert contents(store) == before
+    assert store._environment.position.transaction == newest
+    store.close()
+
+
+def test_a_folder_that_can_not_be_made_is_named(tmp_path: Path) -> None:
+    """The message says which one and what to check."""
+    (tmp_path / "file").write_text("")
+    with pytest.raises(StorageError, match=r"file/state can't be opened.*check its owner"):
+        LmdbStateStore.open(tmp_path / "file" / "state")
+
+
+# --- flush ---
+
+
+def test_the_map_grows_while_reads_go_on(path: Path) -> None:
+    """A flusher thread makes the map larger many times beside a reader, and no read fails or is wrong."""
+    store = open_store(path)
+    fill(store, 2000, 1)
+    failures: list[BaseException] = []
+
+    def flusher() -> None:
+        try:
+            store.flush()
+        except BaseException as error:
+            failures.append(error)
+
+    for round_number in range(2, 12):
+        for number in range(1000):
+            store.write({b"new/%d/%d" % (round_number, number): b"x" * 1500})
+        store.begin_flush(Slot(round_number))
+        thread = threading.Thread(target=flusher)
+        thread.start()
+        while thread.is_alive():
+            for number in range(0, 2000, 37):
+                value = store.get(b"row/%08d" % number)
+                assert value is not None
+                assert value.startswith(b"%08d" % number)
+            assert len(list(store.scan(b"row/", b"row/00000100"))) == 100
+        thread.join()
+        store.end_flush()
+    assert not failures
+    assert store.file_bytes > 10 * STEP_BYTES
+    before = contents(store)
+    store.close()
+    store = open_store(path)
+    assert contents(store) == before
+    store.close()
+
+
+@pytest.mark.parametrize("is_reverse", [False, True])
+def test_a_scan_reads_no_more_large_values_than_it_shows(path: Path, is_reverse: bool) -> None:
+    """A command that counts small rows must not need the memory of all the large ones beside them."""
+    store = open_store(path)
+    store.write({b"b/%02d" % number: b"" for number in range(40)})
+    for number in range(12):
+        store.write({b"%c/%02d" % (side, number): bytes(2**20) for side in b"ac"})
+    flush(store, 1)
+    tracemalloc.start()
+    try:
+        assert len(list(store.scan(b"b/", b"b0", is_reverse=is_reverse))) == 40
+        assert tracemalloc.get_traced_memory()[1] < 2**18
+        assert next(store.scan(b"", None, is_reverse=is_reverse))[1] == bytes(2**20)
+        assert tracemalloc.get_traced_memory()[1] < 2**22
+    finally:
+        tracemalloc.stop()
+    store.close()
+
+
+def test_a_scan_does_not_read_what_was_replaced_since(path: Path) -> None:
+    """Rows that were large, and are small or gone, cost what they are; a flush later they would anyway."""
+    store = open_store(path)
+    store.write({b"%02d" % number: bytes(2**20) for number in range(12)})
+    flush(store, 1)
+    store.write({b"%02d" % number: b"small" if number % 2 else None for number in range(12)})
+    tracemalloc.start()
+    try:
+        assert list(store.scan(b"", None)) == [(b"%02d" % number, b"small") for number in range(1, 12, 2)]
+        assert tracemalloc.get_traced_memory()[1] < 2**18
+    finally:
+        tracemalloc.stop()
+    store.close()
+
+
+@pytest.mark.parametrize("is_reverse", [False, True])
+def test_the_next_row_of_a_queue_is_as_near_as_the_first_was(
+    path: Path, is_reverse: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However many were taken since the last flush, and however large the state before the queue is."""
+    store = open_store(path)
+    fill(store, 3000, 1)
+    store.write({b"row/%08d/new" % number: b"" for number in range(1000)})
+    read, rows = store._environment.rows, [0]
+
+    def counted(*arguments: Any, **options: Any) -> Any:
+        found = read(*arguments, **options)
+        rows[0] += len(found[0])
+        return found
+
+    monkeypatch.setattr(store._environment, "rows", counted)
+    for _ in range(2500):
+        key, _value = next(store.scan(b"row/", b"row0", is_reverse=is_reverse))
+        store.write({key: None})
+    assert rows[0] < 2500 * 16
+    store.close()
+
+
+def test_a_flush_makes_no_second_copy_of_what_it_writes(path: Path) -> None:
+    """Beside the one that LMDB makes in its pages: what is applied and not flushed is most of a replica's memory."""
+    store = open_store(path)
+    store.write({b"%02d" % number: bytes(2**20) for number in range(20)})
+    tracemalloc.start()
+    try:
+        flush(store, 1)
+        assert tracemalloc.get_traced_memory()[1] < 2**22
+    finally:
+        tracemalloc.stop()
+    store.close()
+
+
+def test_a_hot_key_is_written_once_a_flush(path: Path) -> None:
+    """Ten thousand changes of one key leave the file as large as one."""
+    store = open_store(path)
+    fill(store, 100, 1)
+    size = store.file_bytes
+    for number in range(10_000):
+        store.write({b"hot": b"%d" % number * 100})
+    flush(store, 2)
+    assert store.file_bytes == size
+    store.close()
+
+
+def test_flushing_the_same_rows_again_and_again_does_not_grow_the_file(path: Path) -> None:
+    """Pages that a flush let go of are used by a later one."""
+    store = open_store(path)
+    fill(store, 2000, 1)
+    sizes = []
+    for through in range(2, 60):
+        fill(store, 2000, through)
+        sizes.append(store.file_bytes)
+    assert max(sizes[10:]) == sizes[10]
+    store.close()
+
+
+def test_a_failed_flush_is_the_last_one(path: Path) -> None:
+    """Nothing is written after it, reads go on, and the file stands at the flush before."""
+    store = open_store(path)
+    fill(store, 100, 1)
+    before = contents(store)
+    store.write({b"k" * 600: b"LMDB takes no such key"})
+    store.write({b"a": b"1"})
+    assert store.begin_flush(Slot(2))
+    for _attempt in range(2):
+        with pytest.raises(StorageError, match=r"data\.mdb: a write failed.*must end"):
+            store.flush()
+    for refused in (store.open_snapshot, lambda: store.begin_install(b"i" * 16)):
+        with pytest.raises(StorageError, match="must end"):
+            refused()
+    assert store.get(b"a") == b"1"
+    assert store.durable_through == 1
+    store.close()
+    store = open_store(path)
+    assert contents(store) == before
+    store.close()
+
+
+def test_a_full_disk_is_found_before_anything_is_written(path: Path) -> None:
+    """The same flush succeeds when there is space, and meanwhile everything is read as if it had."""
+    store = open_store(path)
+    fill(store, 1000, 1)
+    before = contents(store)
+    for number in range(1000):
+        store.write({b"new/%d" % number: b"x" * 5000})
+    store.begin_flush(Slot(2))
+    with full_disk(path / "data.mdb"):
+        for _attempt in range(3):
+            with pytest.raises(StorageFull, match=r"data\.mdb: no space.*nothing was written"):
+                store.flush()
+    store.write({b"meanwhile": b"y"})
+    assert len(list(store.scan(b"new/", b"new0"))) == 1000
+    copy = path.with_name("copy")
+    shutil.copytree(path, copy)
+    crashed = open_store(copy)
+    assert contents(crashed) == before
+    crashed.close()
+    store.flush()
+    store.end_flush()
+    flush(store, 3)
+    assert store.get(b"meanwhile") == b"y"
+    store.close()
+    store = open_store(path)
+    assert (len(list(store.scan(b"new/", b"new0"))), store.durable_through) == (1000, 3)
+    store.close()
+
+
+def test_late_records_are_made_by_who_flushes(path: Path) -> None:
+    """Not in the turn that sets them aside; and once, though there may be no room for them at first."""
+    made: list[int] = []
+
+    def late() -> Iterator[tuple[bytes, bytes | None]]:
+        made.append(1)
+        yield b"session", b"replies"
+
+    store = open_store(path)
+    assert store.begin_flush(Slot(1), late())
+    assert made == []
+    assert store._records_flushing.whole() == {b"session": b"replies"}
+    store.flush()
+    store.end_flush()
+    assert (made, store.get_record(b"session")) == ([1], b"replies")
+    store.close()
+
+
+# --- snapshots and installing ---
+
+
+def test_flushes_go_on_while_a_snapshot_is_read(path: Path, tmp_path: Path) -> None:
+    """Between any two chunks the sender may flush; the snapshot stays what it was."""
+    sender, receiver = open_store(path), open_store(tmp_path / "receiver")
+    fill(sender, 3000, 1, value_bytes=500)
+    expected = contents(sender)
+    snapshot = sender.open_snapshot()
+    receiver.begin_install(snapshot.name)
+    for through, (position, data) in enumerate(chunks(snapshot, 100_000), start=2):
+        receiver.install_chunk(position, data)
+        fill(sender, 3000, through, value_bytes=600)
+    receiver.finish_install(Slot(1))
+    assert contents(receiver) == expected
+    snapshot.close()
+    sender.close()
+    receiver.close()
+
+
+def test_a_large_frame_is_made_once_for_each_of_two_readers(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A value of 16 MiB is some twenty pieces, and each of them took as long as the whole of it."""
+    store = open_store(path)
+    for number in range(3):
+        store.write({b"%d" % number: bytes([number]) * 2**20})
+    flush(store, 1)
+    snapshot = store.open_snapshot()
+    whole, _ = snapshot.read(0, 2**30)
+    made: list[int] = []
+    make = snapshot._frame
+
+    def counted(index: int) -> bytes:
+        made.append(index)
+        return make(index)
+
+    monkeypatch.setattr(snapshot, "_frame", counted)
+    for place in range(0, 2**20, 2**17):
+        for start in (1_000, 2**20 + 1_000):
+            assert snapshot.read(start + place, 2**17)[0] == whole[start + place :][: 2**17]
+    assert len(made) <= 4
+    snapshot.close()
+    store.close()
+
+
+def test_a_map_that_a_snapshot_holds_and_that_is_used_up_is_waited_for(path: Path) -> None:
+    """The flush says that there is no space, and succeeds when the snapshot is closed."""
+    store = open_store(path)
+    fill(store, 1000, 1)
+    transaction = store._environment.begin_snapshot("a snapshot with no headroom", 0)
+    for number in range(6000):
+        store.write({b"new/%d" % number: b"x" * 1500})
+    store.begin_flush(Slot(2))
+    for _attempt in range(2):
+        with pytest.raises(StorageFull, match="while a snapshot of the state is being sent"):
+            store.flush()
+    assert store.durable_through == 1
+    transaction.abort()
+    store._environment.end_snapshot("a snapshot with no headroom")
+    store.flush()
+    store.end_flush()
+    before = contents(store)
+    store.close()
+    store = open_store(path)
+    assert contents(store) == before
+    assert store.durable_through == 2
+    store.close()
+
+
+def test_the_same_flush_has_the_same_name_after_a_restart(path: Path) -> None:
+    """So that a transfer goes on from a sender that was restarted."""
+    store = open_store(path)
+    fill(store, 100, 1)
+    snapshot = store.open_snapshot()
+    name, whole = snapshot.name, snapshot.read(0, 10**6)
+    snapshot.close()
+    store.close()
+    store = open_store(path)
+    again = store.open_snapshot()
+    assert (again.name, again.read(0, 10**6)) == (name, whole)
+    again.close()
+    store.close()
+
+
+def test_a_closed_snapshot_says_so(path: Path) -> None:
+    """Reading it is an error that names the way on, and closing it again is none."""
+    store = open_store(path)
+    fill(store, 100, 1)
+    snapshot = store.open_snapshot()
+    store.close()
+    snapshot.close()
+    with pytest.raises(StorageError, match="another one"):
+        snapshot.read(500, 10)
+
+
+def test_a_crash_at_any_moment_of_an_install_leaves_the_old_state_or_the_new_one(path: Path, tmp_path: Path) -> None:
+    """The receiver's files are copied after every step and opened: whole, and able to finish the transfer."""
+    sender, receiver = open_store(tmp_path / "sender"), open_store(path)
+    fill(sender, 6000, 9, value_bytes=2000)
+    fill(receiver, 50, 1)
+    old, new = contents(receiver), contents(sender)
+    snapshot = sender.open_snapshot()
+    seen: list[int] = []
+
+    def crash_here() -> None:
+        copy = tmp_path / "copy"
+        shutil.copytree(path, copy)
+        crashed = open_store(copy)
+        found = contents(crashed)
+        assert found in (old, new)
+        crashed.begin_install(snapshot.name)
+        seen.append(crashed.received_bytes(snapshot.name))
+        if found == old:
+            transfer(snapshot, crashed, 1_000_000)
+            crashed.finish_install(Slot(9))
+            assert contents(crashed) == new
+        crashed.close()
+        shutil.rmtree(copy)
+
+    receiver.begin_install(snapshot.name)
+    crash_here()
+    for position, data in chunks(snapshot, 2_000_000):
+        receiver.install_chunk(position, data)
+        assert receiver.received_bytes(snapshot.name) <= position + len(data)
+        crash_here()
+    assert contents(receiver) == old
+    receiver.prepare_install(Slot(9))
+    assert contents(receiver) == old
+    crash_here()
+    receiver.finish_install(Slot(9))
+    assert contents(receiver) == new
+    crash_here()
+    assert len(set(seen)) >= 3, "a transfer resumed at several positions"
+    assert not (path / "incoming").exists()
+    for store in (sender, receiver):
+        store.close()
+
+
+def test_what_a_transfer_left_behind_is_cleaned_up(path: Path, tmp_path: Path) -> None:
+    """At the next start: what is damaged, and what is no newer than the state that is there."""
+    sender, receiver = open_store(tmp_path / "sender"), open_store(path)
+    fill(sender, 4000, 9, value_bytes=2000)
+    snapshot = sender.open_snapshot()
+    receiver.begin_install(snapshot.name)
+    for position, data in list(chunks(snapshot, 1_000_000))[:-1]:
+        receiver.install_chunk(position, data)
+    receiver.close()
+    receiver = open_store(path)
+    assert (path / "incoming").exists()
+    flush(receiver, 9)
+    receiver.close()
+    receiver = open_store(path)
+    assert not (path / "incoming").exists()
+    receiver.close()
+    (path / "incoming").mkdir()
+    (path / "incoming" / "data.mdb").write_bytes(b"not an environment")
+    receiver = open_store(path)
+    assert not (path / "incoming").exists()
+    assert receiver.durable_through == 9
+    receiver.close()
+    snapshot.close()
+    sender.close()
+
+
+def test_what_was_durably_received_of_another_snapshot_is_dropped(path: Path, tmp_path: Path) -> None:
+    """Rows of a flush that the new snapshot knows nothing of must not be left in it."""
+    sender, receiver = open_store(tmp_path / "sender"), open_store(path)
+    fill(sender, 4000, 9, value_bytes=2000)
+    first = sender.open_snapshot()
+    receiver.begin_install(first.name)
+    receiver.install_chunk(0, first.read(0, 6_000_000)[0])
+    assert receiver.received_bytes(first.name) > 0
+    first.close()
+    sender.write({b"row/00000001": None})
+    flush(sender, 10)
+    second = sender.open_snapshot()
+    receiver.begin_install(second.name)
+    assert (receiver.received_bytes(first.name), receiver.received_bytes(second.name)) == (0, 0)
+    transfer(second, receiver, 1_000_000)
+    receiver.finish_install(Slot(10))
+    assert contents(receiver) == contents(sender)
+    second.close()
+    sender.close()
+    receiver.close()
+
+
+def test_a_full_disk_during_an_install_is_waited_for(path: Path, tmp_path: Path) -> None:
+    """The chunk that found no space is given again, and nothing is missing."""
+    sender, receiver = open_store(tmp_path / "sender"), open_store(path)
+    fill(sender, 6000, 9, value_bytes=2000)
+    snapshot = sender.open_snapshot()
+    receiver.begin_install(snapshot.name)
+    refusals = 0
+    for position, data in chunks(snapshot, 2_000_000):
+        try:
+            with full_disk(path / "incoming" / "data.mdb"):
+                receiver.install_chunk(position, data)
+        except StorageFull:
+            refusals += 1
+            receiver.install_chunk(position, data)
+    receiver.finish_install(Slot(9))
+    assert refusals
+    assert contents(receiver) == contents(sender)
+    snapshot.close()
+    sender.close()
+    receiver.close()
+
+
+def test_a_disk_that_is_full_when_a_state_comes_is_waited_for(path: Path, tmp_path: Path) -> None:
+    """Wherever in its beginning the space ends, it begins when there is some."""
+    store, empty = open_store(path), tmp_path / "empty"
+    empty.touch()
+    refusals = 0
+    for left_bytes in range(0, 60_000, 4096):
+        name = left_bytes.to_bytes(16)
+        with full_disk(empty, left_bytes):
+            try:
+                store.begin_install(name)
+            except StorageFull:
+                refusals += 1
+        store.begin_install(name)
+    assert refusals
+    store.close()
+
+
+def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: Path) -> None:
+    """Lengths, digests and bodies of every frame."""
+    sender = open_store(path)
+    fill(sender, 30, 9)
+    snapshot = sender.open_snapshot()
+    whole, is_last = snapshot.read(0, 10**6)
+    assert is_last
+    receiver = open_store(tmp_path / "receiver")
+    before = contents(receiver)
+    for offset in range(0, len(whole), 97):
+        damaged = bytearray(whole)
+        damaged[offset] ^= 1 << offset % 8
+        receiver.begin_install(snapshot.name)
+        receiver.install_chunk(0, bytes(damaged))
+        with pytest.raises(Damaged, match="again from the beginning"):
+            receiver.finish_install(Slot(9))
+    assert contents(receiver) == before
+    snapshot.close()
+    sender.close()
+    receiver.close()
+
+
+# --- processes ---
+
+
+def test_a_killed_process_leaves_a_whole_flush(path: Path) -> None:
+    """Ten kills at any moment: what was acknowledged is there, and data, records and position agree."""
+    chance = random.Random(7)
+    command = [sys.executable, "-m", "tests.unit.storage.state_writer", str(path), "-", "100000"]
+    for _kill in range(10):
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as writer:
+            assert writer.stdout is not None
+            text = "".join(writer.stdout.readline() for _line in range(chance.randrange(1, 40)))
+            writer.kill()
+            text += writer.stdout.read()
+        assert check(path, Acknowledged.read(text)) > 0
+
+
+READ_BESIDE = """
+import hashlib, sys
+from pathlib import Path
+from replog.storage.state.read_only import snapshot_beside
+with snapshot_beside(Path(sys.argv[1])) as found:
+    print("held", flush=True)
+    sys.stdin.readline()
+    print(found.name.hex(), found.applied_through, hashlib.sha256(found.read(0, 2**30)[0]).hexdigest())
+"""
+
+
+@contextmanager
+def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
+    """A process that has a snapshot of the state open, and reads it when it is told to."""
+    command = [sys.executable, "-c", READ_BESIDE, str(path)]
+    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+        assert child.stdout is not None
+        assert child.stdout.readline() == "held\n"
+        yield child
+
+
+def test_a_snapshot_beside_its_owner_has_the_same_bytes(path: Path) -> None:
+    """Another process reads what was flushed last, while the owner goes on; this one can't, and is told so."""
+    store = open_store(path)
+    fill(store, 3000, 1)
+    own = store.open_snapshot()
+    digest = hashlib.sha256(own.read(0, 2**30)[0]).hexdigest()
+    with reader_beside(path) as child:
+        fill(store, 5000, 2)
+        assert child.communicate("\n")[0].split() == [own.name.hex(), "1", digest]
+    with pytest.raises(StorageError, match="from another one"), snapshot_beside(path):
+        pass
+    store.close()
+
+
+def test_what_a_killed_reader_held_is_used_again(path: Path) -> None:
+    """While the node goes on: nobody restarts it because a backup was killed."""
+    store = open_store(path)
+    fill(store, 500, 1)
+    with reader_beside(path) as child:
+        for slot in range(2, 60):
+            fill(store, 500, slot)
+        held_bytes = store.file_bytes
+        child.kill()
+    for slot in range(60, 300):
+        fill(store, 500, slot)
+    assert store.file_bytes <= 1.2 * held_bytes
+    store.close()
+
+
+@pytest.mark.parametrize("flushes", [0, 1, 5])
+def test_a_state_is_installed_while_somebody_looks_at_the_old_one(path: Path, tmp_path: Path, flushes: int) -> None:
+    """The new file has another last transaction than the table of readers that is open elsewhere."""
+    sender, store = open_store(tmp_path / "sender"), open_store(path)
+    fill(sender, 100, 50)
+    for through in range(1, flushes + 1):
+        flush(store, through)
+    with reader_beside(path) as child:
+        transfer(sender.open_snapshot(), store)
+        store.finish_install(Slot(50))
+        assert contents(store) == contents(sender)
+        flush(store, 51)
+        store.close()
+        store = open_store(path)
+        assert contents(store)[:2] == contents(sender)[:2]
+        assert store.durable_through == 51
+        child.communicate("\n")
+    store.close()
+    sender.close()
+
+
+def test_a_state_is_made_anew_while_somebody_looks_at_the_old_one(path: Path) -> None:
+    """Whoever removed the file alone left the table of readers there."""
+    store = open_store(path)
+    for through in range(1, 6):
+        flush(store, through)
+    store.close()
+    with reader_beside(path) as child:
+        (path / "data.mdb").unlink()
+        store = open_store(path)
+        assert contents(store) == ({}, {}, 0)
+        store.close()
+        child.communicate("\n")
+
+
+def test_a_full_disk_is_waited_for_while_somebody_looks(tmp_path: Path) -> None:
+    """Free pages that another process keeps from being used are no room."""
+    with small_disk(tmp_path / "disk", "12m") as disk:
+        store = open_store(disk / "state")
+        for slot in range(1, 10):
+            fill(store, 5000, slot)
+        with reader_beside(disk / "state") as child:
+            with pytest.raises(StorageFull):  # noqa: PT012 - the first ones find room yet
+                for slot in range(10, 200):
+                    fill(store, 5000, slot)
+            assert store.get(b"row/00000001") is not None
+            child.communicate("\n")
+        store.flush()
+        store.end_flush()
+        store.close()
+
+
+def test_a_transfer_takes_a_bounded_amount_of_memory(tmp_path: Path) -> None:
+    """Sender and receiver together, in one process, with a state several times as large as the bound."""
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.unit.storage.state_transfer", "--rows", "120000", "--folder", str(tmp_path)],
+        capture_output=True,
+        text=True,
+        check=True,
+        cwd=ROOT,
+    )
+    figures = json.loads(done.stdout)
+    assert figures["rows"] == 120_000
+    assert figures["snapshot_bytes"] > 120_000_000
+    assert figures["memory_growth_bytes"] < 32 * 2**20
+
+
+def test_what_was_deleted_is_free_for_what_comes(path: Path) -> None:
+    """The file says how much of it has room; a closed one, which can't be read, says nothing."""
+    store = open_store(path)
+    fill(store, 5000, 1)
+    size, free = store.file_bytes, store.free_bytes
+    store.write({key: None for key, _ in list(store.scan(b"", None))})
+    flush(store, 2)
+    flush(store, 3)
+    assert store.free_bytes > free + size // 4
+    store.close()
+    assert store.free_bytes == 0
+
+
+def test_nobody_begins_to_look_while_a_state_is_put_in_place(
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """He would stand in a table of readers that goes, and the owner would write over what he reads."""
+    for folder in (path, tmp_path / "new"):
+        store = open_store(folder)
+        fill(store, 10, 1)
+        store.close()
+    is_in_place, tables = threading.Event(), list[str]()
+
+    def look() -> None:
+        with snapshot_beside(path):
+            is_in_place.wait()
+            open_files = [os.readlink(link) for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
+            tables.extend(name for name in open_files if "lock.mdb" in name)
+
+    looking = threading.Thread(target=look)
+    replace = os.replace
+
+    def replace_slowly(new_path: Path, data_path: Path) -> None:
+        replace(new_path, data_path)
+        looking.start()
+        looking.join(0.2)
+
+    monkeypatch.setattr(os, "replace", replace_slowly)
+    put_in_place(tmp_path / "new/data.mdb", path / "data.mdb")
+    is_in_place.set()
+    looking.join()
+    assert tables == [str(path / "lock.mdb")]
+
+
+def test_who_was_stopped_as_he_began_to_look_keeps_no_node_waiting(path: Path, tmp_path: Path) -> None:
+    """It goes on after half a second."""
+    store, sender = open_store(path), open_store(tmp_path / "sender")
+    fill(sender, 10, 5)
+    with held_folder(path, fcntl.LOCK_SH):
+        transfer(sender.open_snapshot(), store)
+        store.finish_install(Slot(5))
+    assert contents(store) == contents(sender)
+    store.close()
+    sender.close()

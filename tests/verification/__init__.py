@@ -1,0 +1,1 @@
+"""Scenario tests, fuzzers, the TLA+ model and mutants."""

@@ -1,0 +1,151 @@
+"""Every decoder of bytes from outside, fed with ever more inputs: each is an answer or the decoder's own error.
+
+    python -m tests.verification.fuzz.decoders --inputs 10_000_000
+
+Inputs are sound bytes of every kind, of which some are other ones, missing or too many. One takes about a microsecond,
+so ten million for each decoder take some minutes; hypothesis, which looks closer, takes hours. What else comes out is
+told with the bytes that did it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import faulthandler
+import random
+import ssl
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+import attrs
+import msgspec
+
+from replog.apply.submissions import MalformedSubmission, decode_submission
+from replog.errors import Damaged
+from replog.net.tls.certificate import read_certificate
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
+from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, End, Rows, decode_frame, encode_frame
+from replog.wire.addresses import split_address
+from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload
+from replog.wire.status import NodeStatus, decode_status, encode_status
+from tests.certificates import cluster_certificates
+from tests.unit.wire.samples import MEMBERSHIPS, SUBMISSIONS, frames
+
+INPUTS = 10_000_000
+_FROM_ONE_SAMPLE = 16
+"""So often a sample is changed further before it is taken anew."""
+
+
+@attrs.frozen
+class Decoder:
+    """Parameters: what is called with the bytes, what it may raise, and sound bytes."""
+
+    name: str
+    decode: Callable[[bytes], object]
+    errors: tuple[type[Exception], ...]
+    samples: Sequence[bytes]
+
+
+def _split(data: bytes) -> object:
+    return FrameSplitter(frozenset(Kind), 2**20).feed(data)
+
+
+def _snapshot_frame(data: bytes) -> object:
+    return decode_frame(bytearray(data), 0, b"i" * 16)
+
+
+def _address(data: bytes) -> object:
+    return split_address(data.decode("latin-1"))
+
+
+def _certificates() -> list[bytes]:
+    """A node's, a client's and an authority's."""
+    with tempfile.TemporaryDirectory() as folder:
+        made = cluster_certificates(Path(folder), "shop", nodes=1)
+        return [ssl.PEM_cert_to_DER_cert(path.read_text()) for path in sorted(made.rglob("*.crt"))]
+
+
+def decoders() -> Iterator[Decoder]:
+    """All that looks at bytes which somebody else has made."""
+    wire = list(frames().values())
+    yield Decoder("frames", _split, (FrameError,), [frame for _, frame in wire])
+    for kind in Kind:
+        payloads = [frame[HEADER_BYTES:] for other, frame in wire if other is kind]
+        yield Decoder(
+            f"{kind.name.lower()} payloads", partial(decode_payload, kind, wanted=object), (FrameError,), payloads
+        )
+    submissions = [msgspec.msgpack.encode(submission) for submission in SUBMISSIONS]
+    yield Decoder("submissions", decode_submission, (MalformedSubmission,), submissions)
+    values = [encode_value(value) for value in (NoOp(), Batch(1, [b"one", b"two"]), *MEMBERSHIPS.values())]
+    yield Decoder("values", decode_value, (MalformedValue,), values)
+    yield Decoder("memberships", decode_membership, (), values)
+    bodies = (Begin(STREAM_VERSION, b"i" * 16, Slot(9)), Rows(0, [(b"key", b"value")]), End((2, 1)))
+    yield Decoder("snapshots", _snapshot_frame, (Damaged,), [encode_frame(body, b"i" * 16)[0] for body in bodies])
+    yield Decoder("reports", decode_status, (FrameError,), [encode_status(NodeStatus(node="n1", cluster_id="ab"))])
+    yield Decoder("certificates", read_certificate, (ValueError,), _certificates())
+    yield Decoder("addresses", _address, (ValueError,), [b"10.0.0.1:7101", b"[fe80::1%eth0]:7101", b"node.example:1"])
+
+
+def feed(decoder: Decoder, inputs: int, seed: int) -> int:
+    """How many of the inputs were sound. Raises ``AssertionError`` at an error that is none of the decoder's."""
+    draw, decode, errors = random.Random(f"{decoder.name} {seed}"), decoder.decode, decoder.errors
+    bits, samples = draw.getrandbits, decoder.samples
+    sound = 0
+    for number in range(inputs):
+        drawn = bits(40)
+        if not number % _FROM_ONE_SAMPLE:
+            data = bytearray(samples[drawn % len(samples)])
+        place, value = (drawn >> 16) % (len(data) + 1), drawn & 255
+        if drawn & 0x1F00:
+            data[place : place + 1] = bytes((value,))
+        else:
+            _change_length(data, place, value)
+        try:
+            decode(bytes(data))
+            sound += 1
+        except errors:
+            pass
+        except Exception as error:
+            raise AssertionError(f"{decoder.name}: {type(error).__name__} comes of {bytes(data).hex()}") from error
+    return sound
+
+
+def _change_length(data: bytearray, place: int, value: int) -> None:
+    match value % 4:
+        case 0:
+            del data[place:]
+        case 1:
+            data[place:place] = data[:value]
+        case 2:
+            data.insert(place, value)
+        case 3:
+            del data[place : place + value % 16]
+
+
+def main() -> None:
+    """Feed all of them, and say how it went."""
+    parser = argparse.ArgumentParser(prog="python -m tests.verification.fuzz.decoders", description=__doc__)
+    parser.add_argument("--inputs", type=int, default=INPUTS, help="for each decoder")
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
+    parser.add_argument("--only", default="", help="decoders whose name holds this")
+    words = parser.parse_args()
+    faulthandler.enable()
+    print(f"{words.inputs:,} inputs each, --seed {words.seed}")
+    for decoder in decoders():
+        if words.only not in decoder.name:
+            continue
+        began_s = time.monotonic()
+        sound = feed(decoder, words.inputs, words.seed)
+        print(f"{decoder.name:20} {time.monotonic() - began_s:6.1f} s, {sound / words.inputs:.0%} sound", flush=True)
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(KeyboardInterrupt):
+        main()
+        sys.exit(0)
+    sys.exit(130)

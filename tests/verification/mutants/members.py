@@ -1,0 +1,350 @@
+"""Known bugs of a change of members, judged by stories, the roles' tests and simulated lives whose members change."""
+
+from __future__ import annotations
+
+from .planting import Change, Mutant
+
+ACCEPTOR = "paxos/replication/acceptor.py"
+PROPOSER = "paxos/replication/proposer.py"
+ELECTION = "paxos/leader/election.py"
+REPLICA = "paxos/replica.py"
+LEADERSHIP = "paxos/leader/leadership.py"
+PROMISES = "paxos/replication/promises.py"
+STANDING = "paxos/shared/local_state.py"
+ROLES = "paxos/replica.py"
+MEMBERS = "paxos/reconfiguration/change.py"
+DRIVER = "node/driver/driver.py"
+RETENTION = "paxos/catch_up/retention.py"
+PREFLIGHT = "paxos/reconfiguration/preflight.py"
+
+MUTANTS = (
+    Mutant(
+        "a leader goes on at its ballot after the change, and the newest set counts its votes",
+        0,
+        (
+            Change(
+                MEMBERS,
+                "        if is_own or role in (Role.PREPARING, Role.CATCHING_UP):\n",
+                "        if is_own:\n"
+                "            self._proposer.stop_slot = BEFORE_LOG\n"
+                "        elif role in (Role.PREPARING, Role.CATCHING_UP):\n",
+            ),
+            Change(
+                ACCEPTOR,
+                "        self.promise = max(self.promise, floor_of_era(self._standing.membership.era))\n",
+                "        pass\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "of two changes with one version both have an effect",
+        0,
+        (
+            Change(
+                "paxos/membership.py",
+                "return self.version == other.version + 1",
+                "return self.version >= other.version and self != other",
+            ),
+            Change(
+                STANDING,
+                "        assert membership.version > self.membership.version, (membership, self.membership)\n",
+                "",
+            ),
+        ),
+    ),
+    Mutant(
+        "what is reported above a change is adopted",
+        0,
+        (
+            Change(
+                PROMISES,
+                "                    return Plan([*values, record], True, len(found))\n",
+                "                    values.append(record)\n                    continue\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "a change is adopted below a value of a higher ballot",
+        0,
+        (
+            Change(
+                PROMISES,
+                "if all(later.ballot <= record.ballot for slot, later in found.items() if slot > number):",
+                "if True:",
+            ),
+        ),
+    ),
+    Mutant(
+        "reads are served after the stop",
+        0,
+        (
+            Change(REPLICA, "        if self._proposer.is_stopped:\n            self._leadership.on_stopped()\n", ""),
+            Change(ROLES, " or self._proposer.is_stopped:  # M5", ":"),
+        ),
+    ),
+    Mutant(
+        "reads are confirmed by the old voters though a change was found",
+        0,
+        (Change(REPLICA, " and not self._proposer.has_adopted_stop:  # M13", ":"),),
+    ),
+    Mutant(
+        "commands are proposed above an open change",
+        0,
+        (
+            Change(PROPOSER, "            and not self.stop_slot\n", ""),
+            Change(
+                PROPOSER,
+                "            assert self._next_slot == self.stop_slot + 1, (self._next_slot, self.stop_slot)  # M2\n",
+                "            pass\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "a candidate takes a later era, and acceptors vote in one they have not learned",
+        0,
+        (
+            Change(ELECTION, " and ballot.round < self._standing.rounds_end:", ":"),
+            Change(ACCEPTOR, "            return ballot.round < standing.rounds_end\n", "            return True\n"),
+            Change(
+                LEADERSHIP,
+                "        assert above.era == self._standing.membership.era, (above, self._standing.membership)  # M3\n",
+                "",
+            ),
+        ),
+    ),
+    Mutant(
+        "any change that is asked for is proposed",
+        0,
+        (
+            Change(
+                MEMBERS,
+                "        if refusal is not None or is_dry_run:\n",
+                "        if is_dry_run:\n",
+            ),
+            Change(
+                PROPOSER,
+                "        assert self.can_change_members, "
+                "(self.role, self.stop_slot, self.chosen_through, self.barrier_slot)  # M1\n",
+                "",
+            ),
+        ),
+    ),
+    Mutant(
+        "a learner that abstains becomes a voter",
+        0,
+        (Change(PREFLIGHT, "        if abstaining:\n", "        if False:\n"),),
+    ),
+    Mutant(
+        "a directory that the members do not know has a vote",
+        0,
+        (Change(STANDING, "self._damaged_reason or self._foreign_reason", "self._damaged_reason"),),
+    ),
+    Mutant(
+        "links do not follow the members",
+        0,
+        (
+            Change(
+                "node/driver/peer_handler.py",
+                "        self.reach.follow(self._replica.membership)\n        self._tell()\n",
+                "",
+            ),
+        ),
+    ),
+    Mutant(
+        "a change forgets where the others are",
+        0,
+        (Change(MEMBERS, "merge_member_info(current.described, told, ", "merge_member_info((), told, "),),
+    ),
+    Mutant(
+        "who has stayed at one node does not hear of newcomers",
+        0,
+        (Change("node/driver/driver.py", "for link in clients.links:", "for link in ():"),),
+        tests=("tests/unit/node/test_members.py",),
+    ),
+    Mutant(
+        "a question that came before its era is forgotten",
+        0,
+        (Change(MEMBERS, "        self._early = sender.node, message\n", ""),),
+    ),
+    Mutant(
+        "a removed node ends while the new voters may need it",
+        0,
+        (Change(MEMBERS, "        if self.is_settled and sender", "        if sender"),),
+    ),
+    Mutant(
+        "a member ends at one word",
+        0,
+        (Change(MEMBERS, "        if self._standing.node not in membership.members:\n", "        if True:\n"),),
+    ),
+    Mutant(
+        "a removed node is never told",
+        0,
+        (Change(MEMBERS, "                    self._release(sender)\n", ""),),
+    ),
+    Mutant(
+        "learners hear of slots by heartbeats only",
+        0,
+        (Change(REPLICA, "        self._teacher.on_released(released)\n", ""),),
+    ),
+    Mutant(
+        "a node that rejoins keeps what its old name promised",
+        0,
+        (
+            Change(
+                "storage/datadir/rejoin.py",
+                "            if log_path.exists():\n                shutil.rmtree(log_path)\n"
+                "            log_path.mkdir(mode=0o700)\n            create_log(log_path, identity)\n",
+                "            with open_environment(log_path, 2**24) as env, env.begin(write=True) as transaction:\n"
+                '                transaction.put(b"identity", encode_identity(identity))\n',
+            ),
+            Change(
+                "storage/datadir/rejoin.py",
+                "from replog.storage.files.atomic import sync_folder, write_durably\n",
+                "from replog.storage.files.atomic import sync_folder, write_durably\n"
+                "from replog.storage.lmdb.environment import open_environment\n",
+            ),
+        ),
+        tests=("tests/unit/storage/datadir/test_rejoin.py",),
+    ),
+    Mutant(
+        "a node starts from a directory that is becoming another's",
+        0,
+        (Change("storage/datadir/layout.py", "        _refuse_unfinished(path)\n", ""),),
+        tests=("tests/unit/storage/datadir/test_rejoin.py",),
+    ),
+    Mutant(
+        "who receives a state does not hear who votes there",
+        0,
+        (
+            Change(
+                DRIVER,
+                "on_state_installed(event.through, self.applier.membership)",
+                "on_state_installed(event.through)",
+            ),
+        ),
+    ),
+    Mutant(
+        "nobody teaches who is no member",
+        0,
+        (
+            Change(
+                MEMBERS, "                    return self._guest(sender, now_s)\n", "                    return None\n"
+            ),
+        ),
+    ),
+    Mutant(
+        "a candidate and a leader stop for good at a change",
+        0,
+        (Change(MEMBERS, "            self._ended = self._ended or role\n", ""),),
+    ),
+    Mutant(
+        "who has no vote listens without end while its disk is slow",
+        0,
+        (Change("paxos/catch_up/requester.py", " or not self._has_room:", ":"),),
+    ),
+    Mutant(
+        "who was cut off refuses all that came since",
+        0,
+        (Change("node/interface/address_book.py", " or version > self._membership.version)", ")"),),
+        tests=("tests/unit/node/interface/test_address_book.py",),
+    ),
+    Mutant(
+        "a node names new members before it knows where they are",
+        0,
+        (
+            Change(
+                "node/driver/client_dispatch.py",
+                "self._status_asked.append((link, message))",
+                "clients.attempt(link, self._say_report, link, message, {})",
+            ),
+        ),
+        tests=("tests/unit/node/driver/test_driver.py",),
+    ),
+    Mutant(
+        "who is told that its change was lost does not look",
+        0,
+        (Change("joining/join.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
+        tests=("tests/unit/node/test_members.py",),
+    ),
+    Mutant(
+        "a held batch that has no room calls for turn after turn",
+        0,
+        (
+            Change(
+                ROLES,
+                " and held_until_s < deadline_s and self._proposer.can_propose:",
+                " and held_until_s < deadline_s:",
+            ),
+        ),
+    ),
+    Mutant(
+        "a witness lets go of what another one's state lacks",
+        0,
+        (
+            Change(
+                RETENTION,
+                "    held = held_by_states(standing, peers)\n    if not",
+                "    held = held_by_states(standing, peers)\n"
+                "    held = standing.chosen_through if standing.is_witness else held\n"
+                "    if not",
+            ),
+        ),
+    ),
+    Mutant(
+        "a log lets go of what a witness lacks and another one's state, too",
+        0,
+        (
+            Change(
+                RETENTION,
+                "        held = max(held, _held(standing, peers, standing.witnesses))\n",
+                "        held = standing.chosen_through\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "a witness gets its vote below a floor that is older than itself",
+        0,
+        (Change(PREFLIGHT, "        if early:\n", "        if False:\n"),),
+        tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
+    ),
+    Mutant(
+        "a witness goes on at a floor that nobody vouches for",
+        0,
+        (Change(RETENTION, "    return floor if is_held else BEFORE_LOG\n", "    return floor\n"),),
+        tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
+    ),
+    Mutant(
+        "a witness leads",
+        0,
+        (Change(STANDING, "return self.is_voting and not self.is_witness", "return self.is_voting"),),
+    ),
+    Mutant(
+        "whoever was removed goes before all states have come so far",
+        0,
+        (
+            Change(
+                MEMBERS,
+                "        return not standing.witnesses or held_by_states",
+                "        return True or held_by_states",
+            ),
+        ),
+        tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
+    ),
+    Mutant(
+        "a witness joins that begins above what a state lacks",
+        0,
+        (Change(PREFLIGHT, "            if late:\n", "            if False:\n"),),
+        tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
+    ),
+    Mutant(
+        "a removed witness lets go of what is still needed",
+        0,
+        (Change(RETENTION, "    if standing.node not in standing.membership.members:\n", "    if False:\n"),),
+        tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
+    ),
+    Mutant(
+        "a change may name another directory for a voter",
+        0,
+        (Change("paxos/reconfiguration/preflight.py", "if member.incarnation != known and (", "if False and ("),),
+    ),
+)

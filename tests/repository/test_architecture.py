@@ -1,67 +1,96 @@
-"""What each room may never do. The floors, and who may import whom, are in ``test_layers``."""
+"""What each package must not use. The import order is in ``test_layers``."""
 
 from __future__ import annotations
 
 import ast
 import re
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from .imports import files, imported_modules, module_of
+from .imports import ROOT, files, imported_modules, module_of
 
 CORE_ALLOWED = {
     "__future__", "attrs", "bisect", "collections", "enum", "functools", "hashlib", "itertools", "math", "msgspec",
     "random", "struct", "typing",
 }  # fmt: skip
-ROLES = {"acceptor", "proposer", "learner", "catch_up", "teacher", "reads", "election", "divergence"}
-SIMULATOR_MAY_NOT = {"trio", "anyio", "lmdb", "socket", "time", "asyncio"}
+ROLES = {
+    f"replog.paxos.{name}"
+    for name in (
+        "replication.acceptor", "replication.proposer", "replication.learner", "replication.read_index",
+        "replication.divergence", "catch_up.requester", "catch_up.responder", "leader.election",
+    )
+}  # fmt: skip
+SANS_IO = (
+    "replog/paxos", "replog/wire", "replog/node/interface", "replog/node/clients", "replog/node/state_jobs",
+    "replog/node/driver", "replog/client/core", "replog/sim",
+)  # fmt: skip
+"""Packages that use no socket, thread, disk, clock or event loop. The simulator runs them unchanged."""
+IO_MODULES = (
+    "anyio", "asyncio", "lmdb", "select", "selectors", "socket", "ssl", "threading", "time", "trio", "replog.net",
+    "replog.node.transport", "replog.node.runtime",
+)  # fmt: skip
+IO_EXCEPTIONS: dict[str, set[str]] = {
+    "replog.sim.runner": {"time"},  # measures how long a run took
+    "replog.node.clients.queries": {"trio"},  # a decorator that defers KeyboardInterrupt
+    "replog.client.core.endpoints": {"replog.net"},  # formats connection errors
+}
+"""Imports from ``IO_MODULES`` that a sans-IO module may have."""
 
 
-@pytest.mark.parametrize("path", files("replog/paxos"), ids=lambda path: path.stem)
-def test_the_core_imports_only_value_modules(path: Path) -> None:
-    """The algorithm can't reach a clock, a disk, a socket or a logger."""
-    for name in imported_modules(path):
-        assert name.startswith("replog.paxos") or name.split(".")[0] in CORE_ALLOWED, name
+def _has_coroutine(path: Path) -> bool:
+    return any(isinstance(node, ast.AsyncFunctionDef | ast.Await) for node in ast.walk(ast.parse(path.read_text())))
 
 
-@pytest.mark.parametrize("path", files("replog/paxos"), ids=lambda path: path.stem)
-def test_roles_never_import_each_other(path: Path) -> None:
+def test_the_core_imports_only_value_modules() -> None:
+    """The consensus core cannot reach a clock, a disk, a socket or a logger."""
+    violations = [
+        (module_of(path), name)
+        for path in files("replog/paxos")
+        for name in imported_modules(path)
+        if not name.startswith("replog.paxos") and name.split(".")[0] not in CORE_ALLOWED
+    ]
+    assert not violations
+
+
+def test_roles_never_import_each_other() -> None:
     """Only the replica composes roles."""
-    if path.stem in ROLES:
-        others = {f"replog.paxos.{role}" for role in ROLES - {path.stem}}
-        assert not others & imported_modules(path)
+    imports = {module_of(path): imported_modules(path) for path in files("replog/paxos")}
+    assert not {role: others for role in ROLES if (others := imports[role] & ROLES)}
 
 
-@pytest.mark.parametrize("path", files("replog/paxos"), ids=lambda path: path.stem)
-def test_the_core_is_synchronous(path: Path) -> None:
-    """No coroutine lives in the algorithm."""
-    tree = ast.parse(path.read_text())
-    assert not [node for node in ast.walk(tree) if isinstance(node, ast.AsyncFunctionDef | ast.Await)]
+@pytest.mark.parametrize("package", SANS_IO)
+def test_a_sans_io_package_does_no_io(package: str) -> None:
+    assert (ROOT / package / "__init__.py").exists()
+    assert not [path for path in files(package) if _has_coroutine(path)]
+    used = {
+        module_of(path): found
+        for path in files(package)
+        if (found := {io for io in IO_MODULES for name in imported_modules(path) if f"{name}.".startswith(f"{io}.")})
+    }
+    prefix = package.replace("/", ".") + "."
+    assert used == {module: names for module, names in IO_EXCEPTIONS.items() if module.startswith(prefix)}
 
 
-@pytest.mark.parametrize("path", files("replog/sim"), ids=lambda path: path.stem)
-def test_the_simulator_touches_nothing_real(path: Path) -> None:
-    """One seed decides everything: no real clock, socket or disk is imported, except the runner's stopwatch."""
-    roots = {name.split(".")[0] for name in imported_modules(path)}
-    forbidden = SIMULATOR_MAY_NOT - ({"time"} if path.stem == "runner" else set())
-    assert not roots & forbidden
+def test_users_of_the_library_import_no_private_module() -> None:
+    violations = [
+        (module_of(path), name)
+        for path in files("shop_sm", "bench", "examples")
+        for name in imported_modules(path)
+        if any(part.startswith("_") and part != "__future__" for part in name.split("."))
+    ]
+    assert not violations
 
 
-@pytest.mark.parametrize("path", files("shop_sm", "bench", "examples"), ids=module_of)
-def test_users_of_the_library_use_no_private_name(path: Path) -> None:
-    """A leading underscore is a wall for other programs too."""
-    for name in imported_modules(path):
-        assert not any(part.startswith("_") and part != "__future__" for part in name.split(".")), name
-
-
-def test_only_of_a_command_nobody_says_to_ask_again() -> None:
-    """Whoever changes the cluster has no id to send again; ``of_request`` says that the same again does no harm."""
-    of_commands = {"replog.client.core.session", "replog.client.core.session_identity"}
-    for path in files("replog"):
-        if module_of(path) not in of_commands:
-            assert not re.search(r"(?<!class )\bOutcomeUnknown\([^)]", path.read_text()), path
+def test_only_commands_raise_outcome_unknown_with_a_command_id() -> None:
+    """An administrative request has no id to resend. It uses ``OutcomeUnknown.of_request``."""
+    allowed = {"replog.client.core.session", "replog.client.core.session_identity"}
+    raising = {
+        module_of(path) for path in files("replog") if re.search(r"(?<!class )\bOutcomeUnknown\([^)]", path.read_text())
+    }
+    assert raising <= allowed
 
 
 def test_the_library_never_configures_logging() -> None:
@@ -71,25 +100,23 @@ def test_the_library_never_configures_logging() -> None:
             assert "structlog.configure" not in path.read_text(), path
 
 
-@pytest.mark.parametrize("path", files("replog", "shop_sm"), ids=module_of)
-def test_the_programs_own_randomness_is_left_alone(path: Path) -> None:
-    """A program that seeds it wants the same numbers again, and gives them to others that were seeded alike."""
-    modules, used = set(), set()
-    for node in ast.walk(ast.parse(path.read_text())):
-        match node:
-            case ast.Import(names=imported):
-                modules |= {alias.asname or alias.name for alias in imported if alias.name == "random"}
-            case ast.ImportFrom(module="random", names=imported):
-                used |= {alias.name for alias in imported}
-            case ast.Attribute(value=ast.Name(id=name), attr=attribute) if name in modules:
-                used.add(attribute)
-    assert used <= {"Random", "SystemRandom"}
+def test_the_global_random_generator_is_not_used() -> None:
+    """A host program that seeds it expects the same numbers again, and two such programs would draw the same ids."""
+    for path in files("replog", "shop_sm"):
+        modules, used = set(), set()
+        for node in ast.walk(ast.parse(path.read_text())):
+            match node:
+                case ast.Import(names=imported):
+                    modules |= {alias.asname or alias.name for alias in imported if alias.name == "random"}
+                case ast.ImportFrom(module="random", names=imported):
+                    used |= {alias.name for alias in imported}
+                case ast.Attribute(value=ast.Name(id=name), attr=attribute) if name in modules:
+                    used.add(attribute)
+        assert used <= {"Random", "SystemRandom"}, path
 
 
 def test_optimised_python_is_refused() -> None:
     """The core's assertions are part of its safety, so it does not start without them."""
-    import subprocess
-
     done = subprocess.run(
         [sys.executable, "-O", "-c", "import replog.paxos.replica"], capture_output=True, text=True, check=False
     )
@@ -98,12 +125,12 @@ def test_optimised_python_is_refused() -> None:
 
 
 def test_commands_load_state_machines_in_one_place() -> None:
-    """What one command finds in the working directory, every other one finds too."""
+    """Every command must find the same class for the same name."""
     used = {path.stem for path in files("replog/cli") if "load_state_machine" in path.read_text()}
-    assert used == {"machine"}
+    assert used == {"machine_loader"}
 
 
-def test_commands_hear_signals_in_one_place() -> None:
-    """A signal often comes twice, as from `timeout`; a command with a way of its own was killed by the second."""
+def test_commands_receive_signals_in_one_place() -> None:
+    """A signal often arrives twice, as from ``timeout``. A receiver of its own lets the second one kill a command."""
     for path in files("replog", "shop_sm"):
         assert "open_signal_receiver" not in path.read_text(), path

@@ -1,7 +1,9 @@
-"""The floors of the house: who may stand on whom. What is imported is read, not run, but for the front page."""
+"""The import order of packages and modules. Imports are read from the source, not executed."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -10,116 +12,123 @@ import pytest
 from .imports import ROOT, files, imported_modules, module_of
 
 LAYERS = (
-    ("errors", "admin", "ports", "command_start"),
-    ("process",),
-    ("paxos",),
-    ("disk", "state_machine"),
-    ("log", "state"),
-    ("apply", "directory"),
+    ("errors", "paxos", "admin_http", "histogram", "ports", "command_start"),
+    ("process", "state_machine"),
+    ("storage",),
+    ("apply",),
     ("wire",),
-    ("client", "node"),
-    ("embedding", "blocking", "config", "joining", "backup"),
-    ("local_cluster", "sim", "cli_kit"),
+    ("net", "cli_kit"),
+    ("client", "node", "pki"),
+    ("backup", "blocking", "config", "embedding", "joining", "sim"),
+    ("local_cluster",),
     ("cli",),
     ("__main__",),
 )
-"""Packages and single modules, from the ground up: each imports itself and what stands on a line above its own."""
+"""The children of ``replog``, lowest first. Each imports only itself and earlier layers."""
+
+INNER_LAYERS = {
+    "replog.paxos": (("shared",), ("replication", "catch_up"), ("leader",), ("reconfiguration",), ("replica",)),
+    "replog.storage": (("files",), ("lmdb",), ("log", "state"), ("datadir",)),
+    "replog.node": (
+        ("interface", "event_log"), ("settings", "clients"), ("state_jobs", "transport"), ("driver",), ("runtime",),
+        ("monitoring",), ("recording",), ("assembly",), ("server",),
+    ),
+    "replog.client": (
+        ("call", "options"), ("waiters",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
+    ),
+    "replog.sim": (
+        ("scheduler", "disk", "workload"), ("checkers", "network"), ("host",), ("clients", "faults"), ("swarm",),
+        ("runner",),
+    ),
+    "replog.cli": (("support",), ("node",), ("cluster", "data")),
+    "shop_sm": (("commands", "results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",), ("cli",)),
+}  # fmt: skip
+"""The order inside a package. A module that is not listed must only avoid cycles."""
 
 PUBLIC = {
     "replog", "replog.blocking", "replog.cli_kit", "replog.client", "replog.config", "replog.errors",
     "replog.local_cluster", "replog.ports", "replog.command_start", "replog.sim", "replog.state_machine",
 }  # fmt: skip
-"""What a program that is built on the library may import."""
+"""The modules that a program built on the library may import."""
 
 EXCEPTIONS = {
-    "bench/load/flood.py": "does what no client of the library would",
-    "bench/micro/codec.py": "measures what a command's way through bytes costs, step by step",
-    "bench/micro/storage.py": "measures what the stores alone cost on a disk",
+    "bench/load/flood.py": "sends frames that no client of the library would send",
+    "bench/micro/codec.py": "measures each step of encoding and decoding a command",
+    "bench/micro/storage.py": "measures the stores without the rest of a node",
+}
+"""Files outside the library that import its internal modules, with the reason."""
+
+TYPING_CYCLE_THROUGH = "replog.sim.host.host"
+
+MODULES = {
+    module_of(path): path
+    for path in files("replog", "shop_sm")
+    if path.parent != ROOT / "replog" or path.stem != "__init__"
 }
 
-TYPING_CIRCLES = {
-    ("replog.sim.host.client_port", "replog.sim.host.host"),
-    ("replog.sim.host.peer_port", "replog.sim.host.host"),
-    ("replog.sim.host.disk_ports", "replog.sim.host.host"),
-    ("replog.sim.host.host", "replog.sim.host.host"),
-    ("replog.sim.host.instrumentation", "replog.sim.host.host"),
-}
-"""Modules of one package where the first imports the second for the type checker alone: the parts of a
-simulated process, which reach one another, and the other processes, through it."""
 
-FLOORS = {name: floor for floor, names in enumerate(LAYERS) for name in names}
-LIBRARY = [path for path in files("replog") if path != ROOT / "replog/__init__.py"]
-MODULES = {module_of(path): path for path in LIBRARY}
+def _project_imports(path: Path) -> set[str]:
+    """Return the project's modules that ``path`` imports, including imports for the type checker."""
+    return (imported_modules(path) & MODULES.keys()) - {module_of(path), module_of(path.with_name("__init__.py"))}
 
 
-def _room(module: str) -> str:
-    return module.split(".")[1]
+def _child(package: str, module: str) -> str:
+    """Return the direct child of ``package`` that contains ``module``, or "" if there is none."""
+    return module.removeprefix(f"{package}.").partition(".")[0] if module.startswith(f"{package}.") else ""
 
 
-def _imports_inside(path: Path, *, is_typing_left_out: bool) -> set[str]:
-    return (imported_modules(path, is_typing_left_out=is_typing_left_out) & MODULES.keys()) - {module_of(path)}
+def test_every_top_level_package_has_a_layer() -> None:
+    assert {name for layer in LAYERS for name in layer} == {_child("replog", module) for module in MODULES} - {""}
 
 
-def test_every_room_has_a_floor() -> None:
-    """A package or module that is new says where it stands, and one that is gone leaves no gap."""
-    assert FLOORS.keys() == {_room(module) for module in MODULES}
+@pytest.mark.parametrize(
+    ("package", "layers"), [("replog", LAYERS), *INNER_LAYERS.items()], ids=["replog", *INNER_LAYERS]
+)
+def test_imports_point_to_lower_layers(package: str, layers: tuple[tuple[str, ...], ...]) -> None:
+    level = {name: index for index, layer in enumerate(layers) for name in layer}
+    assert not [name for name in level if f"{package}.{name}" not in MODULES], "listed, but does not exist"
+    violations = [
+        (module, imported)
+        for module, path in MODULES.items()
+        if (own := _child(package, module)) in level
+        for imported in _project_imports(path)
+        if (other := _child(package, imported)) in level and other != own and level[other] >= level[own]
+    ]
+    assert not violations
 
 
-@pytest.mark.parametrize("path", LIBRARY, ids=module_of)
-def test_imports_point_down(path: Path) -> None:
-    """Nothing imports what stands beside or above it, for the type checker neither."""
-    own = _room(module_of(path))
-    for module in _imports_inside(path, is_typing_left_out=False):
-        assert _room(module) == own or FLOORS[_room(module)] < FLOORS[own], module
-
-
-def test_no_imports_go_in_a_circle() -> None:
-    """Each module can be read after those it imports; what only a type checker imports may close the circles listed."""
-    graph = {module: _imports_inside(path, is_typing_left_out=False) for module, path in MODULES.items()}
-    for importer, imported in TYPING_CIRCLES:
-        assert imported in graph[importer] - _imports_inside(MODULES[importer], is_typing_left_out=True), importer
-        graph[importer].discard(imported)
+def test_there_is_no_import_cycle() -> None:
+    """Imports for the type checker count too."""
+    graph = {module: _project_imports(path) for module, path in MODULES.items()}
+    for module in graph:
+        if module.startswith("replog.sim.host."):
+            graph[module].discard(TYPING_CYCLE_THROUGH)
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         pytest.fail(" <- ".join(error.args[1]))
 
 
-@pytest.mark.parametrize("path", files("shop_sm", "bench", "examples"), ids=module_of)
-def test_programs_on_the_library_use_what_is_public(path: Path) -> None:
-    """The shop, the benchmarks and the examples see the library as any other program does."""
-    inside = {name for name in imported_modules(path) if name.split(".")[0] == "replog"} - PUBLIC
-    assert not inside or str(path.relative_to(ROOT)) in EXCEPTIONS, inside
+def test_programs_built_on_the_library_import_only_public_modules() -> None:
+    """The shop, the benchmarks and the examples use the library as any other program does."""
+    importers = {
+        str(path.relative_to(ROOT))
+        for path in files("shop_sm", "bench", "examples")
+        if {name for name in imported_modules(path) if name.split(".")[0] == "replog"} - PUBLIC
+    }
+    assert importers == EXCEPTIONS.keys()
 
 
-def test_every_exception_is_needed() -> None:
-    """A file that takes nothing from inside is no exception."""
-    for label in EXCEPTIONS:
-        assert {name for name in imported_modules(ROOT / label) if name.startswith("replog.")} - PUBLIC, label
+def test_the_library_does_not_import_its_users() -> None:
+    users = {"shop_sm", "bench", "tests"}
+    assert not [path for path in files("replog") if users & {name.split(".")[0] for name in imported_modules(path)}]
 
 
-@pytest.mark.parametrize("path", files("replog"), ids=module_of)
-def test_the_library_knows_nothing_of_its_users(path: Path) -> None:
-    """Dependencies point one way."""
-    roots = {name.split(".")[0] for name in imported_modules(path)}
-    assert not roots & {"shop_sm", "bench", "tests"}
-
-
-def test_the_front_page_brings_nothing_along() -> None:
-    """The library's names are imported when they are used, and its client without the stores."""
-    import subprocess
-    import sys
-
+def test_imports_are_lazy() -> None:
+    """``import replog`` loads no submodule, and the client loads neither the node nor the stores."""
     program = "import sys, replog; print(*sys.modules); import replog.client; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    front, client = (set(line.split()) for line in done.stdout.splitlines())
-    assert not {name for name in front if name.startswith("replog.")}
-    assert not client & {
-        "lmdb",
-        "structlog",
-        "rich",
-        "cyclopts",
-        "replog.node",
-        "replog.storage.log",
-        "replog.storage.state",
-    }
+    top_level, client = (set(line.split()) for line in done.stdout.splitlines())
+    assert not {name for name in top_level if name.startswith("replog.")}
+    unwanted = {"lmdb", "structlog", "rich", "cyclopts", "replog.node", "replog.storage.log", "replog.storage.state"}
+    assert not client & unwanted

@@ -67,7 +67,7 @@ def check_query(query: Query) -> None:
         raise FrameError("the ids of a read do not fit 64 bits, so it can't be answered")
 
 
-class Horizon:
+class BallotBound:
     """Up to which round a ballot is believed: ``ROUNDS_AHEAD_MAX`` above this node's own promise.
 
     One mistaken ballot that another member has followed takes the cluster as far at once, and then this node is behind

@@ -24,7 +24,7 @@ from replog.node.interface.events import (
     PeerOpened,
     RefusedByPeer,
 )
-from replog.node.interface.validation import Horizon, check_client_messages
+from replog.node.interface.validation import BallotBound, check_client_messages
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId, node_name
@@ -63,7 +63,7 @@ class LinkHandler:
     def __init__(self, node: Inside) -> None:
         self._node = node
         self.admission: Handshake
-        self._horizon: Horizon
+        self._horizon: BallotBound
         self._genesis = b""
         self._clients: dict[int, Link] = {}
         self._clients_met = 0
@@ -73,7 +73,7 @@ class LinkHandler:
         """From here on somebody may knock."""
         self.admission = admission
         self._note_genesis()
-        self._horizon = Horizon(self._node.driver.replica)
+        self._horizon = BallotBound(self._node.driver.replica)
 
     # --- ``ports.ClientPort`` ---
 

@@ -25,7 +25,7 @@ from replog.node.interface.events import (
     RefusedByPeer,
     Remembered,
 )
-from replog.node.interface.validation import Horizon
+from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
@@ -52,7 +52,7 @@ class SimPeers:
         self._ways: dict[NodeId, Route] = {}
         """Whom this end dials, at once or after a while."""
         self._received: defaultdict[NodeId, int] = defaultdict(int)
-        self._horizon: Horizon | None = None
+        self._horizon: BallotBound | None = None
         self._identity_requests: set[NodeId] = set()
 
     # --- ``driver.PeerPort`` ---
@@ -102,7 +102,7 @@ class SimPeers:
             return
         host = self._host
         if self._horizon is None:
-            self._horizon = Horizon(host.driver.replica)
+            self._horizon = BallotBound(host.driver.replica)
         self._horizon.check(sender, [message])
         self._received[sender] += 1
         host.put(PeerMessages(sender, [message]))

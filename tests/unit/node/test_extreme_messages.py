@@ -21,7 +21,7 @@ from replog.node.interface.validation import (
     DESCRIBED_MAX,
     ROUNDS_AHEAD_MAX,
     SLOTS_AHEAD_MAX,
-    Horizon,
+    BallotBound,
     check_client_messages,
     check_peer_messages,
     check_query,
@@ -198,7 +198,7 @@ def test_a_frame_describes_so_many_members() -> None:
 def test_a_round_that_a_quorum_of_the_others_has_come_to_is_believed() -> None:
     """One mistaken ballot that a member followed took the cluster there, and this node heard nothing of it."""
     promise, members = Ballot(7, NodeId(1)), Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
-    horizon = Horizon(cast(Replica, SimpleNamespace(promise=promise, membership=members)))
+    horizon = BallotBound(cast(Replica, SimpleNamespace(promise=promise, membership=members)))
     far = 8 + ROUNDS_AHEAD_MAX
     for _ in range(2):  # one alone is not believed, however often he says it
         with pytest.raises(FrameError):

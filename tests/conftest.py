@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import signal
-
+import hypothesis
 import pytest
 
+from tests import isolation, loop_clock
 from tests.system.faults.families import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
@@ -17,7 +17,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-def pytest_configure() -> None:
-    """A shell that runs the tests in its background has them ignore SIGINT, and what they start inherits that."""
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+def pytest_configure(config: pytest.Config) -> None:
+    """Make the run independent of its caller and of the machine's speed. Each xdist worker calls this too."""
+    isolation.reset_signals(is_worker=hasattr(config, "workerinput"))
+    isolation.reset_environment()
+    hypothesis.settings.register_profile(
+        "untimed", hypothesis.settings(), deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    )
+    hypothesis.settings.load_profile("untimed")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run every async test on a ``LoopClock``. pytest-trio has marked them by now and obeys the first marker."""
+    for item in items:
+        if item.get_closest_marker("trio"):
+            item.add_marker(pytest.mark.trio(run=loop_clock.run), append=False)

@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +30,7 @@ from replog.sim.record_replay import replay_record
 from replog.state_machine import Command, State
 from replog.storage.datadir.layout import format_directory
 
+from ..loop_clock import LoopClock
 from .machines import Ledger
 from .stage import CLUSTER, DEADLINE_S, eventually, stage
 
@@ -51,8 +51,13 @@ def formatted(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
 class SlowLedger(Ledger):
     """A command takes as long as a quarter of a turn may."""
 
+    def __init__(self) -> None:
+        clock = trio.lowlevel.current_clock()
+        assert isinstance(clock, LoopClock)
+        self._clock = clock
+
     def apply(self, state: State, command: Command) -> bytes:
-        time.sleep(0.005)
+        self._clock.jump(0.005)
         return super().apply(state, command)
 
 

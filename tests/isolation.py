@@ -1,0 +1,56 @@
+"""Remove what the test run inherited from its caller: signal dispositions, the signal mask, variables, the umask."""
+
+from __future__ import annotations
+
+import os
+import signal
+from types import FrameType
+
+VARIABLE_PREFIXES = ("REPLOG_", "OTEL_")
+VARIABLES = (
+    "COLUMNS",
+    "LINES",
+    "NO_COLOR",
+    "FORCE_COLOR",
+    "TTY_COMPATIBLE",
+    "TTY_INTERACTIVE",
+    "FORWARDED_ALLOW_IPS",
+    "PYTHONUNBUFFERED",
+    "PYTHONWARNINGS",
+    "PYTHONIOENCODING",
+)
+TEST_OPTIONS = ("REPLOG_SCREENSHOTS",)
+"""Variables that configure the tests and not the product."""
+LOOPBACK = "localhost,127.0.0.1,::1"
+
+
+def reset_signals(*, is_worker: bool) -> None:
+    """Give every child process the default dispositions and an empty mask.
+
+    An ignored signal stays ignored across ``exec``, but a handler does not. A run under ``nohup`` therefore survives
+    a hangup through a handler that does nothing. An xdist worker always gets that handler, because it cannot see
+    whether the run was started under ``nohup``. It ends with its controller.
+    """
+    survives_hangup = is_worker or signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    # Python ignores these two itself, and subprocess restores them in children.
+    for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+    if survives_hangup:
+        signal.signal(signal.SIGHUP, _do_nothing)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def _do_nothing(_number: int, _frame: FrameType | None) -> None:
+    pass
+
+
+def reset_environment() -> None:
+    """Remove the variables that change the product's behaviour, keep loopback away from proxies, and set the umask."""
+    for name in list(os.environ):
+        if (name.startswith(VARIABLE_PREFIXES) or name in VARIABLES) and name not in TEST_OPTIONS:
+            del os.environ[name]
+    exempt = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or ""
+    if exempt != "*":
+        os.environ.update(dict.fromkeys(("no_proxy", "NO_PROXY"), f"{exempt},{LOOPBACK}".lstrip(",")))
+    os.umask(0o022)

@@ -18,6 +18,8 @@ MACHINE = "tests.system.processes.ledger_machine:Ledger"
 DEADLINE_S = 60.0
 CALLERS = 16
 ASKED_AT_ONCE = 1_000
+STABLE_LEADER = {"paxos": {"election_rounds": 30}}
+"""Settings for tests that count elections: a leader may be silent for 3 s. The first election takes as long."""
 
 
 class Load:

@@ -115,10 +115,12 @@ async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: P
                 with trio.fail_after(DEADLINE_S):
                     while not all(questions.answered for questions in asking):  # noqa: ASYNC110 - another process
                         await trio.sleep(0.01)
+                ballot = (await status_of(cluster, leader)).ballot
                 cluster.kill(leader, signal.SIGSTOP)
                 for _ in range(20):
                     await the_load.goes_on(50)
                     ask()
+                assert await cluster.leader(timeout_s=DEADLINE_S) != leader
                 cluster.kill(leader, signal.SIGCONT)
                 for _ in range(20):
                     await the_load.goes_on(20)
@@ -126,7 +128,9 @@ async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: P
                 nursery.cancel_scope.cancel()
             for link in links:
                 link.close()
-            assert await cluster.leader() != leader
+            with trio.fail_after(DEADLINE_S):  # it gives up its old ballot, though it may win a later election
+                while (status := await status_of(cluster, leader)).role == "leader" and status.ballot == ballot:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
         await check(cluster, the_load)
 
 

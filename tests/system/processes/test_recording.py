@@ -88,10 +88,10 @@ async def test_a_failover_of_real_processes_is_lived_again(tmp_path: Path) -> No
             cluster.kill(leader)
             await cluster.wait_ended(leader)
             await the_load.goes_on(100)
+            survivor = await cluster.leader(timeout_s=DEADLINE_S)
             await cluster.start(leader)
             await the_load.goes_on(100)
         await check(cluster, the_load)
-        survivor = await cluster.leader()
         assert survivor != leader
         for name in cluster.nodes:
             assert await cluster.stop(name) == 0

@@ -6,10 +6,11 @@ import pytest
 import trio
 
 from replog import ask_status, local_cluster
+from tests.processes.load import DEADLINE_S, STABLE_LEADER
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
-SETTINGS = {"admin": {"address": "127.0.0.1:0"}}
+SETTINGS = {**STABLE_LEADER, "admin": {"address": "127.0.0.1:0"}}
 GARBAGE = (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50, b"\xff" * 100_000, b"GET /" + b"x" * 9_000, b"")
 
 
@@ -33,12 +34,12 @@ async def test_a_flood_of_nonsense_harms_no_command() -> None:
         state_machine="tests.system.processes.ledger_machine:Ledger", settings=SETTINGS
     ) as cluster:
         leader = await cluster.leader()
-        before = await ask_status(cluster.endpoint(leader))
+        before = await ask_status(cluster.endpoint(leader), timeout=DEADLINE_S)
         async with cluster.client() as client, trio.open_nursery() as nursery:
             for number in range(20):
                 nursery.start_soon(pester, before.admin_address, GARBAGE[number % len(GARBAGE)])
             for number in range(300):
-                assert (await client.submit(b"%d" % number, timeout=10.0)).reply == b"1"
+                assert (await client.submit(b"%d" % number, timeout=DEADLINE_S)).reply == b"1"
             nursery.cancel_scope.cancel()
-        after = await ask_status(cluster.endpoint(leader))
+        after = await ask_status(cluster.endpoint(leader), timeout=DEADLINE_S)
         assert (after.role, after.ballot) == ("leader", before.ballot)

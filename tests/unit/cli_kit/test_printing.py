@@ -143,9 +143,10 @@ def test_a_cell_is_as_wide_as_what_is_shown(capsys: pytest.CaptureFixture[str]) 
 @pytest.mark.parametrize("columns", ["0", "1", "-5", "9" * 30, "\u00b2", "wide", ""])
 def test_a_width_that_can_not_be_meant_is_not_believed(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """COLUMNS and LINES come from anywhere."""
-    monkeypatch.setenv("COLUMNS", columns)
-    monkeypatch.setenv("LINES", columns)
-    assert stdout_console().width == 200
+    with monkeypatch.context() as patch:  # pytest reads COLUMNS for its report before it tears fixtures down
+        patch.setenv("COLUMNS", columns)
+        patch.setenv("LINES", columns)
+        assert stdout_console().width == 200
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252", "utf-8", "utf-16"])

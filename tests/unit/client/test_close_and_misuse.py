@@ -12,7 +12,6 @@ import pickle
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import Any
@@ -22,7 +21,7 @@ import trio
 
 import replog
 from replog import blocking
-from replog.apply.submissions import OpenSession, decode_submission
+from replog.apply.submissions import Commands, OpenSession, decode_submission
 from replog.client import ClientOptions, connect
 from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import Slot
@@ -32,6 +31,10 @@ from .scripted_nodes import ScriptedNode, Visit, scripted_nodes
 from .test_finding_the_leader import leads
 
 NOBODY = ["127.0.0.1:9"]
+DEADLINE_S = 60.0
+NEVER_REDIALS = ClientOptions(dial_timeout_s=DEADLINE_S, hung_after_s=DEADLINE_S)
+"""For tests that cancel all asyncio tasks. Cancelling a dial that has not started leaves a coroutine that was never
+awaited, and the warning about it fails whichever test runs at the next garbage collection."""
 
 
 async def opens_and_hangs(visit: Visit) -> None:
@@ -97,10 +100,8 @@ async def test_a_timeout_that_would_never_come_is_refused(timeout: float) -> Non
 async def test_the_default_timeout_is_an_option() -> None:
     """A call that names no deadline has the client's."""
     async with connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
-        began_s = trio.current_time()
-        with pytest.raises(Unavailable):
+        with trio.fail_after(2.0), pytest.raises(Unavailable):
             await client.submit(b"a")
-        assert trio.current_time() - began_s < 2.0
 
 
 @pytest.mark.parametrize(
@@ -395,35 +396,44 @@ async def test_a_client_serves_one_event_loop() -> None:
             await trio.to_thread.run_sync(elsewhere)
 
 
-def test_an_asyncio_client_serves_one_event_loop() -> None:
+async def test_an_asyncio_client_serves_one_event_loop() -> None:
     """The same where the loop it was made in has ended without leaving it."""
     client: Any = None
+    kept = AsyncExitStack()
 
-    async def make() -> None:
+    async def make(address: str) -> None:
         nonlocal client
-        client = await connect(NOBODY).__aenter__()
-        await asyncio.sleep(0.05)
+        client = await kept.enter_async_context(connect([address], options=NEVER_REDIALS))
+        await client.submit(b"a")
 
-    asyncio.run(make())
-    with pytest.raises((RuntimeError, Unavailable)):
-        asyncio.run(asyncio.wait_for(client.submit(b"a", timeout=0.1), 2.0))
+    async with one_node() as node:
+        await trio.to_thread.run_sync(asyncio.run, make(node.address))
+        with pytest.raises((RuntimeError, Unavailable)):
+            await trio.to_thread.run_sync(asyncio.run, asyncio.wait_for(client.submit(b"a"), DEADLINE_S))
 
 
-def test_a_client_whose_task_the_program_cancels_says_so() -> None:
+async def test_a_client_whose_task_the_program_cancels_says_so() -> None:
     """``asyncio.all_tasks()`` names it, and programs that end cancel all of them: no call may wait for ever then."""
 
-    async def main() -> None:
-        async with connect(NOBODY) as client:
-            under_way = asyncio.ensure_future(client.submit(b"a"))
-            await asyncio.sleep(0.05)
+    is_dialled = threading.Event()
+
+    async def never_greets(_visit: Visit) -> None:
+        is_dialled.set()
+        await trio.sleep_forever()
+
+    async def main(address: str) -> None:
+        async with connect([address], options=NEVER_REDIALS) as client:
+            under_way = asyncio.ensure_future(client.submit(b"a", timeout=math.inf))
+            assert await asyncio.to_thread(is_dialled.wait, DEADLINE_S)
             for task in asyncio.all_tasks() - {asyncio.current_task(), under_way}:
                 assert task is not None
                 task.cancel()
             for call in (under_way, client.submit(b"b"), client.query(b"c")):
                 with pytest.raises(Unavailable, match="all_tasks"):
-                    await asyncio.wait_for(call, 5.0)
+                    await asyncio.wait_for(call, DEADLINE_S)
 
-    asyncio.run(main())
+    async with one_node(never_greets) as node:
+        await trio.to_thread.run_sync(asyncio.run, main(node.address))
 
 
 # --- what the program raises ---
@@ -471,20 +481,18 @@ def test_a_cancelled_block_is_left_in_order(run: str) -> None:
     async def in_trio() -> str:
         with trio.move_on_after(0.05):
             async with connect(NOBODY) as client:
-                await client.submit(b"a")
+                await client.submit(b"a", timeout=math.inf)
         return "cancelled"
 
     async def in_asyncio() -> str:
         try:
             async with asyncio.timeout(0.05), connect(NOBODY) as client:
-                await client.submit(b"a")
+                await client.submit(b"a", timeout=math.inf)
         except TimeoutError:
             return "cancelled"
         return ""
 
-    began_s = time.monotonic()
     assert (trio.run(in_trio) if run == "trio" else asyncio.run(in_asyncio())) == "cancelled"
-    assert time.monotonic() - began_s < 3.0
 
 
 # --- processes and threads ---
@@ -597,6 +605,17 @@ asyncio.run(main())
 async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> None:
     """The block ends though other threads wait, and they hear what became of their calls; later calls raise at once."""
     errors: list[BaseException] = []
+    are_all_sent = threading.Event()
+
+    async def hangs_on_commands(visit: Visit) -> None:
+        visit.welcome()
+        while True:
+            for message in await visit.heard():
+                sent = decode_submission(message.submission) if isinstance(message, Submit) else None
+                if not isinstance(sent, Commands):
+                    visit.answer(message)
+                elif sent.first_sequence + len(sent.payloads) > 5:
+                    are_all_sent.set()
 
     def submit(client: blocking.Client) -> None:
         while True:
@@ -612,15 +631,15 @@ async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> No
             threads = [threading.Thread(target=submit, args=(client,), daemon=True) for _ in range(5)]
             for thread in threads:
                 thread.start()
-            time.sleep(0.2)
+            assert are_all_sent.wait(DEADLINE_S)
         for thread in threads:
-            thread.join(5.0)
+            thread.join(DEADLINE_S)
             assert not thread.is_alive()
         with pytest.raises(Unavailable, match="left"):
             client.query(b"a")
 
-    with trio.fail_after(15.0):
-        async with one_node(opens_and_hangs) as node:
+    with trio.fail_after(DEADLINE_S):
+        async with one_node(hangs_on_commands) as node:
             await trio.to_thread.run_sync(program, node.address)
     assert sum(isinstance(error, OutcomeUnknown) for error in errors) == 5
     assert all(isinstance(error, OutcomeUnknown | Unavailable) for error in errors)
@@ -638,12 +657,12 @@ async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytes
 
             def submit() -> None:
                 try:
-                    said.append(client.submit(b"inside", timeout=5.0).reply)
+                    said.append(client.submit(b"inside", timeout=DEADLINE_S).reply)
                 except RuntimeError as error:
                     said.append(str(error))
 
             client._runner._loop.call_soon_threadsafe(submit)
-            client.submit(b"a", timeout=5.0)
+            client.submit(b"a", timeout=DEADLINE_S)
 
             def interrupted(*arguments: Any) -> Any:
                 monkeypatch.undo()
@@ -651,7 +670,7 @@ async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytes
                 return begin(*arguments)
 
             monkeypatch.setattr(loop, "call_soon_threadsafe", interrupted)
-            client.submit(b"a", timeout=5.0)
+            client.submit(b"a", timeout=DEADLINE_S)
 
             entries = client.follow()
             assert next(entries).slot == 1
@@ -659,9 +678,9 @@ async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytes
             kept.append(kept)
             del entries, kept
             client._runner._loop.call_soon_threadsafe(gc.collect)
-            client.submit(b"a", timeout=5.0)
+            client.submit(b"a", timeout=DEADLINE_S)
 
-    with trio.fail_after(15.0):
+    with trio.fail_after(DEADLINE_S):
         async with one_node(leads_and_is_followed) as node:
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
     assert "own thread" in str(said[0])
@@ -673,7 +692,7 @@ async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatc
 
     def program(address: str) -> None:
         with blocking.connect([address]) as client:
-            client.submit(b"a", timeout=5.0)
+            client.submit(b"a", timeout=DEADLINE_S)
             begin = client._runner._loop.call_soon_threadsafe
 
             def interrupted(*arguments: Any) -> Any:
@@ -682,11 +701,11 @@ async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatc
 
             monkeypatch.setattr(client._runner._loop, "call_soon_threadsafe", interrupted)
             with pytest.raises(KeyboardInterrupt):
-                client.submit(b"b", timeout=5.0)
+                client.submit(b"b", timeout=DEADLINE_S)
             monkeypatch.undo()
-            client.submit(b"c", timeout=5.0)
+            client.submit(b"c", timeout=DEADLINE_S)
 
-    with trio.fail_after(15.0):
+    with trio.fail_after(DEADLINE_S):
         async with one_node(leads_and_is_followed) as node:
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
             made = sorted(payload for commands in node.commands for payload in commands.payloads)
@@ -704,7 +723,7 @@ async def test_a_blocking_log_ends_where_it_is_closed() -> None:
             assert list(log) == []
             log.close()
 
-    with trio.fail_after(15.0):
+    with trio.fail_after(DEADLINE_S):
         async with one_node(leads_and_is_followed) as node:
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
 

@@ -160,6 +160,19 @@ async def leave_behind(cluster: Stage, client: Any) -> None:
     await eventually(lambda: all(member.node.replica.compacted_through > 30 for member in cluster.running))
 
 
+async def store_as_chosen(cluster: Stage, member: Member, slot: int) -> None:
+    """Make ``member`` record in its log that ``slot`` is chosen.
+
+    A new ``chosen_through`` is not worth an fsync of its own, so a node stores it with its next write. A follower
+    that wrote its last slots in one batch keeps an old value for as long as the cluster is idle.
+    """
+    await eventually(lambda: member.node.applied_through >= slot)
+    async with cluster.client() as client:
+        await client.submit(b"next write", timeout=DEADLINE_S)
+    await eventually(lambda: member.log.chosen_through >= slot)
+    await cluster.settled()
+
+
 # --- what is mended ---
 
 
@@ -206,9 +219,8 @@ async def test_damage_in_what_is_chosen_is_repaired_before_it_is_applied(tmp_pat
     async with stage(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
         async with cluster.client() as client:
             receipts = [await client.submit(b"%d" % number) for number in range(30)]
-        await cluster.settled()
         victim = (await cluster.followers())[0]
-        await eventually(lambda: victim.log.chosen_through > receipts[20].slot)
+        await store_as_chosen(cluster, victim, receipts[21].slot)
         await victim.crash()
         for receipt in (receipts[5], receipts[6], receipts[15]):
             victim.log.damage(Slot(receipt.slot))
@@ -223,9 +235,8 @@ async def test_damage_is_found_and_repaired_without_being_needed(tmp_path: Path)
     """The scrub reads what nobody asks for, while the peers still have it."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(10)]
-        await cluster.settled()
         victim = (await cluster.followers())[0]
-        await eventually(lambda: victim.log.chosen_through >= receipts[5].slot)
+        await store_as_chosen(cluster, victim, receipts[5].slot)
         victim.log.damage(Slot(receipts[3].slot))
         assert victim.log.damaged
         await eventually(lambda: not victim.log.damaged)

@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes: their modules are compiled once, not by each.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill lowest clean
+.PHONY: help env demo test lint quick unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill lowest clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -25,6 +25,10 @@ lint: env  ## format, lint and types
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
+
+QUICK := tests/paxos tests/scenarios tests/codec tests/apply tests/client
+quick: env  ## for the edit loop: the protocol, codec, applier and client tests, without lint or replica processes
+	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not processes"
 
 TESTS := $(BIN)/python -m pytest -n 3 --dist loadgroup tests
 unit: env  ## the tests, real processes and power cuts included, but for those that take longest

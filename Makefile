@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes: their modules are compiled once, not by each.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill lowest clean
+.PHONY: help env demo test lint quick unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map drill lowest compat clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -85,6 +85,9 @@ drill: env  ## a shop under load is saved, destroyed, restored to a moment, and 
 
 lowest: env  ## the built wheel, outside the checkout, at the lowest allowed dependency versions: demo, CLI, TLS, web
 	$(BIN)/python -m tests.repository.lowest
+
+compat: env  ## compare interfaces and open real data of every released commit; needs the git history
+	$(BIN)/python -m pytest -n 2 tests/compat/check_interface.py tests/compat/check_data.py --dist loadgroup
 
 clean:  ## remove the environment and what tools left behind
 	rm -rf .venv .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

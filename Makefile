@@ -26,7 +26,7 @@ lint: env  ## format, lint and types
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 
-QUICK := tests/paxos tests/scenarios tests/codec tests/apply tests/client
+QUICK := tests/unit/paxos tests/unit/wire tests/unit/apply tests/unit/client tests/verification/scenarios
 quick: env  ## for the edit loop: the protocol, codec, applier and client tests, without lint or replica processes
 	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not processes"
 
@@ -87,7 +87,7 @@ lowest: env  ## the built wheel, outside the checkout, at the lowest allowed dep
 	$(BIN)/python -m tests.repository.lowest
 
 compat: env  ## compare interfaces and open real data of every released commit; needs the git history
-	$(BIN)/python -m pytest -n 2 tests/compat/check_interface.py tests/compat/check_data.py --dist loadgroup
+	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py --dist loadgroup
 
 clean:  ## remove the environment and what tools left behind
 	rm -rf .venv .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

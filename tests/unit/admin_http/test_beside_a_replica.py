@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from replog import ask_status, local_cluster
-from tests.processes.load import DEADLINE_S, STABLE_LEADER
+from tests.system.processes.load import DEADLINE_S, STABLE_LEADER
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 

@@ -1,22 +1,18 @@
-"""The only door of the core: events go in, one ``Effects`` value comes out.
+"""``Replica``, the entry point of the sans-IO consensus core: it takes events and returns one ``Effects`` value.
 
-A turn of the driver: ``tick`` (it sets the time), then any number of events, then ``take_effects``. Many events may
-go in before the effects are taken: that is how batches form.
+In each event-loop iteration (a *turn*) the driver calls ``tick``, delivers any number of events, and then calls
+``take_effects``. Submissions that arrive in the same turn share a batch.
 
-It alone writes what the node knows of itself, hands every event to the roles it concerns, and keeps the ledger of
-writes: which ticket holds which records, and which messages of the node to itself wait for it (P1 holds for one's own
-vote as for anybody's).
-
-Every role of one node, built around one record of what the node knows of itself and one of its peers.
-
-The roles never see each other. Here is what may be asked of them from outside; ``Replica`` is what happens to them.
+``Replica`` owns the Paxos roles and passes each event to the roles that need it; ``_dispatch`` lists the handler of
+every message type. Only ``Replica`` modifies ``LocalState``. It also tracks pending log writes, so that the node's own
+vote counts only after its fsync, like any other vote (P1).
 """
 
 from __future__ import annotations
 
 import random as random_module
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, assert_never
+from typing import assert_never
 
 import msgspec
 
@@ -66,9 +62,14 @@ from .shared.pending_writes import PendingWrites
 from .values import decode_membership, stamp_of
 from .watermark import NO_MEMORY, Watermark
 
+if not __debug__:
+    raise RuntimeError(
+        "replog checks its own invariants with assert and refuses to run under python -O or PYTHONOPTIMIZE"
+    )
+
 
 class ReplicaStatistics(msgspec.Struct, frozen=True):
-    """Plain counts since the replica was made."""
+    """Counters since the replica was created, and current queue lengths."""
 
     ballots_begun: int
     times_leader: int
@@ -76,11 +77,11 @@ class ReplicaStatistics(msgspec.Struct, frozen=True):
     slots_in_flight: int
     submissions_waiting: int
     batches_held: int
-    """Batches that waited a moment for more, see ``PaxosOptions.hold_s``."""
+    """Batches that were delayed to collect more submissions; see ``PaxosOptions.hold_s``."""
 
 
-class Roles:
-    """What one member of the cluster is made of, and what may be asked of it."""
+class Replica:
+    """One member of the cluster. The driver supplies its clock, disk and network."""
 
     def __init__(
         self,
@@ -98,7 +99,7 @@ class Roles:
         outbox, standing = Outbox(node, recovered.membership.version), LocalState(node, recovered)
         peers = Peers(node, recovered.membership)
         self._outbox, self._standing, self._peers = outbox, standing, peers
-        self.standing, self.peers = standing, peers  # for whoever only reads them
+        self.standing, self.peers = standing, peers  # read-only outside this class
         self._acceptor = Acceptor(options, recovered, outbox, standing, checksum)
         self._waiting = Batcher(options)
         self._proposer = Proposer(options, outbox, standing, peers, self._waiting, checksum)
@@ -138,274 +139,15 @@ class Roles:
         self._now_s, self._time_ms = now_s, time_ms
         self._is_checked = options.are_invariants_checked
         self._has_input = False
-        """Something came in that has not been checked yet."""
+        """Whether an input has arrived since the invariants were last checked."""
         self._log_time.on_stamp(recovered.log_time_ms)
         if recovered.damaged_reason:
             outbox.notice(NoticeKind.ABSTAINED, reason=recovered.damaged_reason)
 
-    # --- what clients and operators ask ---
-
-    def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
-        """Order one opaque submission; None: taken. Not taken: definitely not done. See ``Batcher``."""
-        return self._waiting.submit(submission, frees_room=frees_room)
-
-    def read(self, read_id: int) -> Refusal | None:
-        """Ask for a linearizable read; it comes back in ``Effects.reads`` or ``Effects.reads_refused``."""
-        if not self._proposer.is_leading or self._proposer.is_stopped:  # M5
-            return Refusal.NOT_LEADER
-        return self._reads.read(read_id)
-
-    def transfer_leadership(self, target: NodeId | None) -> NoHandOver | None:
-        """Hand over to ``target`` (None: the most up to date); returns None, or why it is refused."""
-        return self._leadership.hand_over(target)
-
-    def change_members(
-        self,
-        voters: Collection[NodeId],
-        learners: Collection[NodeId] = (),
-        if_version: int | None = None,
-        described: Collection[Member] = (),
-        *,
-        is_dry_run: bool = False,
-    ) -> NoChange | None:
-        """Propose other members; None: proposed, and done once its Membership is released with the next version.
-
-        Parameters
-        ----------
-        voters, learners: all of them, from the change on.
-        if_version: the version that the caller has seen; another one in force is a refusal.
-        described: addresses and incarnations that are new; of the others what is known stays.
-        is_dry_run: nothing is proposed; None: it would be.
-        """
-        return self._members.propose(voters, learners, if_version, described, is_dry_run=is_dry_run)
-
-    # --- what the disk says ---
-
-    def on_slots_read(self, target: NodeId, slots: list[AcceptedSlot]) -> None:
-        """Answer to ``Effects.slot_reads`` (empty: nothing could be read)."""
-        peer = self._peers.get(target) or self._peers.guests.get(target)
-        if peer is not None:
-            self._teacher.on_slots_read(peer, slots)
-
-    @property
-    def spared_through(self) -> Slot:
-        """Slots up to here may leave the log, once the state has them: no other member can need them from here."""
-        return spared_through(self._standing, self._peers)
-
-    def floor_for(self, witness: NodeId, installed_through: Slot) -> Slot:
-        """Where a witness that asks for a state goes on instead; ``BEFORE_LOG``: nowhere yet.
-
-        ``installed_through``: where this node's own state stood when it came from a peer, if it did.
-        """
-        return floor_for(self._standing, self._peers, witness, installed_through, is_settled=self.is_settled)
-
-    # --- what is known ---
-
-    @property
-    def membership(self) -> Membership:
-        return self._standing.membership
-
-    @property
-    def is_storage_full(self) -> bool:
-        """Whether new commands are refused here for want of room; what ``on_storage_full`` said last."""
-        return self._fitness.is_full
-
-    @property
-    def is_leading(self) -> bool:
-        return self._proposer.is_leading
-
-    @property
-    def is_voting(self) -> bool:
-        return self._standing.is_voting
-
-    @property
-    def problem(self) -> str:
-        """Empty, or why this node is not fully at work."""
-        return self._standing.abstain_reason or self._fitness.problem
-
-    @property
-    def memory(self) -> Watermark:
-        """What this node has, to be held against what others remember; one that abstains has no more to lose."""
-        return NO_MEMORY if self._standing.abstain_reason else self._acceptor.memory
-
-    def is_damaged(self, slot: Slot) -> bool:
-        """Whether the record of ``slot`` is known damaged here; reading it again before it is repaired is of no use."""
-        return slot in self._standing.damaged
-
-    @property
-    def leader(self) -> NodeId | None:
-        """The node this one follows, itself only while it leads, or None while it knows of none that is alive."""
-        return self._leadership.leader
-
-    @property
-    def peers_heard(self) -> frozenset[NodeId]:
-        """Who asks or answers this node, or would if no long message were in the way; nothing is decided by it."""
-        since = max(0, self._election.round - self.options.election_rounds)
-        return frozenset(peer.node for peer in self._peers.values() if peer.is_heard(since=since))
-
-    @property
-    def is_quorum_heard(self) -> bool:
-        """Whether it leads and a quorum follows it, or it hears its leader say so; judged in each heartbeat round."""
-        return self._election.is_happy
-
-    def oldest_write_age_s(self, now_s: float) -> float:
-        """How long the oldest write of the log has been under way; 0 if none is."""
-        return self._pending_writes.oldest_age_s(now_s)
-
-    @property
-    def peers_abstaining(self) -> frozenset[NodeId]:
-        """Which members say that they don't trust their memory; each may be voted in again under a new id only."""
-        return frozenset(peer.node for peer in self._peers.values() if peer.reply and peer.reply.is_abstaining)
-
-    @property
-    def fetched_bytes(self) -> int | None:
-        """How much of a peer's state is here already; None: none is fetched."""
-        return self._catch_up.fetched_bytes
-
-    @property
-    def is_settled(self) -> bool:
-        """Whether it leads and knows that the members can do without whoever was removed (M9)."""
-        return self._members.is_settled
-
-    @property
-    def is_own_change_chosen(self) -> bool:
-        """Whether the membership in force is the one that ``change_members`` last proposed, in the same slot.
-
-        The slot tells this node's proposal from an equal one that a later leader was asked for.
-        """
-        return self._proposer.last_change == (self._standing.changed_at, self._standing.membership)
-
-    @property
-    def established_at(self) -> Slot | None:
-        """Where it leads and knows all that was chosen before its ballot, which ends here; None: it does not."""
-        return self._proposer.barrier_slot if self._proposer.is_settled else None
-
-    @property
-    def promise(self) -> Ballot:
-        return self._acceptor.promise
-
-    @property
-    def chosen_through(self) -> Slot:
-        return self._standing.chosen_through
-
-    @property
-    def contradiction(self) -> Contradiction | None:
-        """Who contradicts this node's state while no majority is known to hold it."""
-        return self._divergence.contradiction
-
-    @property
-    def agreed_through(self) -> Slot:
-        """The last slot after which a quorum is known to hold this node's state."""
-        return self._divergence.agreed_through
-
-    @property
-    def clock_offset_ms(self) -> int | None:
-        """How far this node's wall clock is ahead of a quorum's; None while that is not known (P11)."""
-        return self._log_time.offset_ms
-
-    @property
-    def is_clock_astray(self) -> bool:
-        return self.node in self._log_time.astray
-
-    @property
-    def log_time_ahead_ms(self) -> int:
-        """How far log time is ahead of a quorum's clock; 0 unless it is more than ``clock_offset_max_s``."""
-        return self._log_time.ahead_ms if self._log_time.is_ahead else 0
-
-    @property
-    def compacted_through(self) -> Slot:
-        return self._standing.compacted_through
-
-    @property
-    def goal(self) -> Slot:
-        """The highest slot anybody is known to know chosen."""
-        return self._catch_up.goal
-
-    @property
-    def role(self) -> Role:
-        return self._proposer.role
-
-    @property
-    def submissions_waiting(self) -> int:
-        """Submissions that have no slot yet."""
-        return len(self._waiting.queue)
-
-    def _next_deadline_s(self, now_s: float, *, is_behind: bool) -> float:
-        """When something is due that nobody sends."""
-        deadline_s = self._election.round_at_s
-        take_over_at_s, held_until_s = self._election.take_over_at_s, self._waiting.held_until_s
-        if take_over_at_s is not None and take_over_at_s < deadline_s:
-            deadline_s = take_over_at_s
-        if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose:
-            deadline_s = held_until_s  # while there is no room for it, what makes room comes as an event
-        if self._proposer.is_following and not is_behind:
-            return deadline_s
-        again_s = now_s + self.options.resend_interval_s
-        if again_s < deadline_s and (is_behind or self._proposer.is_waiting or self._reads.is_waiting):
-            return again_s
-        return deadline_s
-
-    def statistics(self) -> ReplicaStatistics:
-        receivers = (self._acceptor, self._proposer, self._learner, self._catch_up)
-        return ReplicaStatistics(
-            ballots_begun=self._leadership.ballots_begun,
-            times_leader=self._leadership.times_leader,
-            damaged_received=sum(role.damaged_received_count for role in receivers),
-            slots_in_flight=len(self._proposer.values_in_flight),
-            submissions_waiting=len(self._waiting),
-            batches_held=self._waiting.batches_held,
-        )
-
-    def sizes(self) -> list[Size]:
-        """What is kept in memory, with its bounds: the options', whatever the peers, the clients and the disk do."""
-        roles = (self._acceptor, self._proposer, self._waiting, self._learner, self._catch_up, self._reads)
-        return [size for role in roles for size in role.sizes()]
-
-    def _check_between_inputs(self) -> None:
-        """At the second input of a turn and each that follows; behind the last one the turn's end is checked."""
-        if self._has_input:
-            self.check_invariants()
-        self._has_input = True
-
-    def check_invariants(self) -> None:
-        """Compare all that is kept with itself, between two inputs; raises AssertionError where the core is wrong."""
-        self._standing.check_invariants()
-        self._peers.check_invariants(self._standing.membership)
-        self._acceptor.check_invariants()
-        self._proposer.check_invariants()
-        self._waiting.check_invariants()
-        self._learner.check_invariants()
-        self._catch_up.check_invariants()
-        self._leadership.check_invariants()
-        self._pending_writes.check_invariants()
-
-
-_PeerMessage = (
-    Heartbeat
-    | HeartbeatReply
-    | LearnRequest
-    | Learn
-    | BelowFloor
-    | FetchSnapshot
-    | SnapshotChunk
-    | TransferLeadership
-    | Removed
-)
-"""What only another node says."""
-
-if not __debug__:
-    raise RuntimeError(
-        "replog checks its own invariants with assert and refuses to run under python -O or PYTHONOPTIMIZE"
-    )
-
-
-class Replica(Roles):
-    """One member of the cluster, without its clock, disk and network."""
-
     # --- time ---
 
     def tick(self, now_s: float, time_ms: int) -> None:
-        """Time passed: ``now_s`` monotonic seconds, ``time_ms`` wall clock since the Unix epoch. First in each turn."""
+        """Start a turn and run expired timers. ``now_s`` is monotonic time; ``time_ms`` is Unix wall-clock time."""
         assert now_s >= self._now_s, (now_s, self._now_s)
         self._now_s = now_s
         self._time_ms = self._acceptor.time_ms = time_ms
@@ -420,27 +162,74 @@ class Replica(Roles):
     # --- messages ---
 
     def on_message(self, sender: NodeId, message: Message) -> None:
-        """A message from ``sender``, in any order, any number of times; strangers have no voice."""
+        """Handle a peer's message. Messages may be reordered or duplicated. A non-member can only catch up (M6)."""
         if self._is_checked:
             self._check_between_inputs()
-        if sender in self._peers:
-            self._handle(sender, message)
-        elif guest := self._members.hear_stranger(sender, message, self._now_s, self._time_ms):
-            self._hear(guest, message)  # type: ignore[arg-type]  # it is none that belongs to a ballot
+        if sender in self._peers or self._members.hear_stranger(sender, message, self._now_s, self._time_ms):
+            self._dispatch(sender, message)
         if self._outbox.local:
             self._handle_local()
 
+    def _dispatch(self, sender: NodeId, message: Message) -> None:
+        """Pass a message from a peer, or from this node itself, to its handler. The most frequent types come first."""
+        match message:
+            case Accept():
+                self._on_accept(sender, message)
+            case Accepted():
+                self._on_accepted(sender, message)
+            case Confirm():
+                self._acceptor.on_confirm(sender, message)
+            case Confirmed():
+                self._reads.on_confirmed(sender, message)
+            case Heartbeat():
+                self._on_heartbeat(self._peers[sender], message)
+            case HeartbeatReply():
+                self._on_heartbeat_reply(self._peers[sender], message)
+            case Prepare():
+                self._on_prepare(sender, message)
+            case Promise():
+                self._on_promise(sender, message)
+            case Nack():
+                self._leadership.on_nack(sender, message)
+            case LearnRequest():
+                self._teacher.on_learn_request(self._member_or_guest(sender), message)
+            case Learn():
+                self._standing.on_taught(self._learner.on_learn(message))
+                self._catch_up.on_learn(self._member_or_guest(sender), message)
+            case BelowFloor():
+                self._catch_up.on_below_floor(self._member_or_guest(sender), message)
+            case FetchSnapshot(snapshot, position, is_witness):
+                self._outbox.chunks_to_send.append(SendChunk(sender, snapshot, position, is_witness))
+            case SnapshotChunk():
+                self._on_snapshot_chunk(self._member_or_guest(sender), message)
+            case TransferLeadership():
+                self._leadership.on_transfer(self._peers[sender], message, self._now_s)
+            case Removed():
+                self._members.on_removed()
+            case _:
+                assert_never(message)
+
     def _handle_local(self) -> None:
         while self._outbox.local:
-            self._handle(self.node, self._outbox.local.popleft())
+            self._dispatch(self.node, self._outbox.local.popleft())
 
-    def _handle(self, sender: NodeId, message: Message) -> None:
-        """What belongs to a ballot, a node says to itself as well."""
-        handle = _OF_A_BALLOT.get(type(message))
-        if handle is not None:
-            handle(self, sender, message)
-        else:
-            self._hear(self._peers[sender], message)  # type: ignore[arg-type]  # it is none that belongs to a ballot
+    def _member_or_guest(self, node: NodeId) -> Peer:
+        return self._peers.get(node) or self._peers.guests[node]
+
+    def _on_heartbeat(self, peer: Peer, message: Heartbeat) -> None:
+        if message.ballot > BALLOT_ZERO:
+            self._hear_leader(peer, message.ballot, message.chosen_through)
+        self._leadership.on_heartbeat(peer, message, self._time_ms)
+
+    def _on_heartbeat_reply(self, peer: Peer, message: HeartbeatReply) -> None:
+        self._catch_up.on_position(peer, message.chosen_through, message.compacted_through)
+        self._divergence.on_peer_digest(peer, message.digest_slot, message.digest)
+        self._leadership.on_heartbeat_reply(peer, message, self._now_s)
+
+    def _on_snapshot_chunk(self, peer: Peer, message: SnapshotChunk) -> None:
+        self._catch_up.on_snapshot_chunk(peer, message, self._now_s)
+        if (taken := self._outbox.chunks_received) and taken[-1].is_last:
+            self._standing.on_installing(taken[-1].applied_through)
 
     def _on_prepare(self, sender: NodeId, message: Prepare) -> None:
         promise_before = self._acceptor.promise
@@ -448,36 +237,6 @@ class Replica(Roles):
         self._leadership.on_promised(promise_before, self._now_s)
         if message.ballot.round >= self._standing.rounds_end:
             self._members.keep_early(self._peers[sender], message)
-
-    def _hear(self, peer: Peer, message: _PeerMessage) -> None:
-        match message:
-            case Heartbeat():
-                if message.ballot > BALLOT_ZERO:
-                    self._hear_leader(peer, message.ballot, message.chosen_through)
-                self._leadership.on_heartbeat(peer, message, self._time_ms)
-            case HeartbeatReply():
-                self._catch_up.on_position(peer, message.chosen_through, message.compacted_through)
-                self._divergence.on_peer_digest(peer, message.digest_slot, message.digest)
-                self._leadership.on_heartbeat_reply(peer, message, self._now_s)
-            case LearnRequest():
-                self._teacher.on_learn_request(peer, message)
-            case Learn():
-                self._standing.on_taught(self._learner.on_learn(message))
-                self._catch_up.on_learn(peer, message)
-            case BelowFloor():
-                self._catch_up.on_below_floor(peer, message)
-            case FetchSnapshot(snapshot, position, is_witness):
-                self._outbox.chunks_to_send.append(SendChunk(peer.node, snapshot, position, is_witness))
-            case SnapshotChunk():
-                self._catch_up.on_snapshot_chunk(peer, message, self._now_s)
-                if (taken := self._outbox.chunks_received) and taken[-1].is_last:
-                    self._standing.on_installing(taken[-1].applied_through)
-            case TransferLeadership():
-                self._leadership.on_transfer(peer, message, self._now_s)
-            case Removed():
-                self._members.on_removed()
-            case _:
-                assert_never(message)
 
     def _on_accept(self, sender: NodeId, message: Accept) -> None:
         promise_before = self._acceptor.promise
@@ -487,8 +246,11 @@ class Replica(Roles):
             self._hear_leader(self._peers[sender], message.ballot, message.chosen_through)
 
     def _hear_leader(self, peer: Peer, ballot: Ballot, chosen_through: Slot) -> None:
-        """A hint at a ballot that is not promised here speaks of no slot that was accepted here (P6), and must not
-        hide those of the ballot that is followed."""
+        """Process the ballot and commit position that a leader sends with each Accept and Heartbeat.
+
+        The learner ignores a ballot above this node's promise. No slot was accepted here at that ballot (P6), and its
+        position would replace that of the ballot that this node follows.
+        """
         if ballot <= self._acceptor.promise:
             self._learner.on_hint(ballot, chosen_through)
         self._catch_up.on_position(peer, chosen_through)
@@ -496,13 +258,13 @@ class Replica(Roles):
         self._advance()
 
     def _on_accepted(self, sender: NodeId, message: Accepted) -> None:
-        before = self._proposer.chosen_through
+        before = self._proposer.inflight.chosen_through
         self._proposer.on_accepted(sender, message)
         if self._proposer.is_stopped:
             self._leadership.on_stopped()
-        if self._proposer.chosen_through > before:
-            self._learner.on_hint(self._proposer.ballot, self._proposer.chosen_through)
-            self._catch_up.on_chosen_elsewhere(self._proposer.chosen_through)
+        if self._proposer.inflight.chosen_through > before:
+            self._learner.on_hint(self._proposer.ballot, self._proposer.inflight.chosen_through)
+            self._catch_up.on_chosen_elsewhere(self._proposer.inflight.chosen_through)
             self._advance()
 
     def _on_promise(self, sender: NodeId, message: Promise) -> None:
@@ -526,7 +288,7 @@ class Replica(Roles):
     # --- links and disk ---
 
     def on_doubted(self, *, is_doubted: bool) -> None:
-        """While this node's memory is in doubt it votes for nothing, not even for what it would propose itself (P9)."""
+        """Suspend or resume voting, even for this node's own proposals, while a disk rollback is suspected (P9)."""
         self._standing.on_doubted(is_doubted=is_doubted)
         if is_doubted:
             self._leadership.step_down("it may have forgotten what it said")
@@ -538,18 +300,18 @@ class Replica(Roles):
             self._leadership.step_down("its directory may have been formatted anew")
 
     def abstain(self, reason: str) -> None:
-        """Stop voting for the rest of this process's life (P9)."""
+        """Stop voting until this process exits (P9)."""
         self._standing.on_distrusted(reason)
         self._leadership.step_down(reason)
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """A link to ``peer`` is there; of a stranger's nothing is kept."""
+        """Resend unacknowledged messages to a member that has connected. Non-members are ignored."""
         if peer in self._peers:
             self._peers[peer].open_link()
             self._proposer.on_link_opened(self._peers[peer])
 
     def on_link_closed(self, peer: NodeId) -> None:
-        """Suspicion at once: the peer may be dead."""
+        """Suspect a disconnected peer immediately, without waiting for the election timeout."""
         if peer in self._peers:
             self._close(self._peers[peer])
             self._leadership.end_round_if_due(self._now_s)
@@ -563,7 +325,7 @@ class Replica(Roles):
         self._election.on_node_lost(peer.node, self._now_s)
 
     def on_written(self, ticket: int) -> None:
-        """The write of ``ticket`` and all before it are durable."""
+        """Record that the log write ``ticket`` and all earlier ones are durable, and send what waited for them."""
         if self._is_checked:
             self._check_between_inputs()
         for written in self._pending_writes.settle(ticket, self._now_s):
@@ -578,33 +340,35 @@ class Replica(Roles):
         self._advance()
 
     def on_slot_damaged(self, slot: Slot) -> None:
-        """A record of the log failed its checksum when it was read (P10)."""
+        """Record that the log record of ``slot`` failed its checksum, so that it is repaired from a peer (P10)."""
         self._standing.on_damaged(slot)
 
     def on_applied(self, applied_through: Slot, digest_slot: Slot, digest: bytes, log_time_ms: int = 0) -> None:
-        """The state machine is at ``applied_through`` and ``log_time_ms``; ``digest`` is that at ``digest_slot``."""
+        """Record the state machine's position and log time, and its ``digest`` at ``digest_slot``."""
         self._fitness.on_applied(has_progressed=applied_through != self._standing.applied_through)
         self._standing.on_applied(applied_through)
         self._log_time.on_stamp(log_time_ms)
         self._divergence.on_digest(digest_slot, digest)
 
     def on_compacted(self, compacted_through: Slot) -> None:
-        """The log's slots up to here are gone; above ``chosen_through`` only below a state that is being installed."""
+        """Record a log compaction. It passes ``chosen_through`` only while a snapshot is being installed."""
         self._standing.on_compacted(min(compacted_through, self._standing.chosen_through))
         self._catch_up.forget_lacking()
 
     def on_chunk_stored(self, snapshot: bytes, position: int) -> None:
-        """Bytes of ``snapshot`` below ``position`` are stored, none of one that was damaged; ask for what follows."""
+        """Request the chunk of ``snapshot`` at ``position``. Earlier bytes are stored; a corrupt snapshot has none."""
         self._standing.on_installing(BEFORE_LOG)
         self._catch_up.on_chunk_stored(snapshot, position, self._now_s)
 
     def on_state_replaced(self) -> None:
-        """A received state is in place; the log below it is there yet."""
+        """Record that a snapshot has replaced the state. The log below the snapshot is not compacted yet."""
         self._divergence.on_state_replaced()
 
     def on_state_installed(self, applied_through: Slot, membership: Membership | None = None) -> None:
-        """A received state is in place, and the log below it is gone; both are durable.
-        ``membership``: the one in force there, if there has been a change (M12)."""
+        """Record that a snapshot is durably installed and that the log below it is compacted.
+
+        ``membership`` is the one stored in the snapshot, or None if the membership has never changed (M12).
+        """
         before, applied_before = self._standing.chosen_through, self._standing.applied_through
         self._standing.on_installed(applied_through)
         self._fitness.on_applied(has_progressed=self._standing.applied_through != applied_before)
@@ -621,25 +385,27 @@ class Replica(Roles):
         self._answer_early()
 
     def on_state_skipped(self) -> None:
-        """The state that was fetched is no newer than what was applied here meanwhile; nothing was installed."""
+        """End a transfer whose snapshot was not installed because this node had applied as much in the meantime."""
         self._standing.on_installing(BEFORE_LOG)
         self._catch_up.end_transfer()
 
     def on_storage_full(self, is_full: bool) -> None:
-        """The disk is nearly full (refuse new commands, hand over) or has room again."""
+        """Record whether the disk is nearly full. If it is, refuse new commands and try to transfer leadership."""
         self._fitness.is_full = is_full
         self._waiting.is_full = is_full
         self._leadership.give_way()
 
-    # --- what to do ---
+    # --- effects ---
 
     def take_effects(self) -> Effects:
-        """Everything this turn asks of the driver, once."""
+        """End the turn and return the work that the driver must do. Each effect is returned once."""
         if self._proposer.is_leading:
             if self._waiting.queue and self._proposer.can_propose and self._waiting.is_ripe(self._now_s):
                 self._proposer.fill_window(self._log_time.next_stamp_ms())
             if self._reads.is_busy and not self._proposer.has_adopted_stop:  # M13
-                self._reads.begin_round(max(self._proposer.chosen_through, self._proposer.barrier_slot), self._now_s)
+                self._reads.begin_round(
+                    max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot), self._now_s
+                )
         self._settle()
         is_behind = self._catch_up.is_behind
         if is_behind:
@@ -658,22 +424,37 @@ class Replica(Roles):
 
     @property
     def has_more_to_do(self) -> bool:
-        """Whether what was told since ``take_effects`` calls for it again in the same turn."""
+        """Whether events since the last ``take_effects`` require another call in the same turn."""
         return not self._outbox.is_empty or len(self._waiting.queue) > 0
 
+    def _next_deadline_s(self, now_s: float, *, is_behind: bool) -> float:
+        """Return when the next timer expires: heartbeat round, election, delayed batch or retransmission."""
+        deadline_s = self._election.round_at_s
+        take_over_at_s, held_until_s = self._election.take_over_at_s, self._waiting.held_until_s
+        if take_over_at_s is not None and take_over_at_s < deadline_s:
+            deadline_s = take_over_at_s
+        if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose:
+            deadline_s = held_until_s  # a full window is freed by an event, not by a timer
+        if self._proposer.is_following and not is_behind:
+            return deadline_s
+        again_s = now_s + self.options.resend_interval_s
+        if again_s < deadline_s and (is_behind or self._proposer.is_waiting or self._reads.is_waiting):
+            return again_s
+        return deadline_s
+
     def _settle(self) -> None:
-        """Handle what this node says to itself until the rest of it waits for a write."""
+        """Deliver this node's messages to itself, except those that must wait for a log write."""
         if self._outbox.local:
             self._handle_local()
         self._acceptor.send_acks()
         while self._outbox.after_write and self._pending_writes.is_settled and (own := self._outbox.take_own()):
             for message in own:
-                self._handle(self.node, message)
+                self._dispatch(self.node, message)
             self._handle_local()
             self._acceptor.send_acks()
 
     def _advance(self) -> None:
-        """Hand out what has become chosen and durable here, and what follows from it."""
+        """Release the slots that are now chosen and durable here, and adopt any membership change among them."""
         before = self._standing.chosen_through
         through = self._learner.advance()
         if through == before:
@@ -699,18 +480,230 @@ class Replica(Roles):
         self._members.enter(slot, self._now_s)
 
     def _answer_early(self) -> None:
-        """Behind all that this node says to itself about a membership that is in force by now."""
+        """Answer a Prepare that arrived before its membership took effect here. Call after local messages are handled."""
         if (early := self._members.take_early()) is not None:
-            self._handle(*early)
+            self._dispatch(*early)
 
+    # --- client and operator requests ---
 
-_OF_A_BALLOT: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
-    Accept: Replica._on_accept,
-    Accepted: Replica._on_accepted,
-    Prepare: Replica._on_prepare,
-    Promise: Replica._on_promise,
-    Nack: lambda replica, sender, message: replica._leadership.on_nack(sender, message),
-    Confirm: lambda replica, sender, message: replica._acceptor.on_confirm(sender, message),
-    Confirmed: lambda replica, sender, message: replica._reads.on_confirmed(sender, message),
-}
-"""Who handles each message that is no ``_PeerMessage``."""
+    def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
+        """Queue an opaque submission for a slot, or return why it is refused. See ``Batcher.submit``."""
+        return self._waiting.submit(submission, frees_room=frees_room)
+
+    def read(self, read_id: int) -> Refusal | None:
+        """Start a linearizable read. A later ``Effects.reads`` or ``Effects.reads_refused`` reports the result."""
+        if not self._proposer.is_leading or self._proposer.is_stopped:  # M5
+            return Refusal.NOT_LEADER
+        return self._reads.read(read_id)
+
+    def transfer_leadership(self, target: NodeId | None) -> NoHandOver | None:
+        """Transfer leadership to ``target`` (None: the most up-to-date voter), or return why that is refused."""
+        return self._leadership.hand_over(target)
+
+    def change_members(
+        self,
+        voters: Collection[NodeId],
+        learners: Collection[NodeId] = (),
+        if_version: int | None = None,
+        described: Collection[Member] = (),
+        *,
+        is_dry_run: bool = False,
+    ) -> NoChange | None:
+        """Propose a membership change. It takes effect when its ``Membership`` is chosen and released.
+
+        Args:
+            voters: All voters after the change.
+            learners: All learners after the change.
+            if_version: Refuse the change unless the current membership has this version.
+            described: New addresses and incarnations. Members that are not listed keep theirs.
+            is_dry_run: Run the checks, but propose nothing.
+
+        Returns:
+            None if the change was proposed (or would be, in a dry run); otherwise the reason for refusing it.
+        """
+        return self._members.propose(voters, learners, if_version, described, is_dry_run=is_dry_run)
+
+    # --- log reads and retention ---
+
+    def on_slots_read(self, target: NodeId, slots: list[AcceptedSlot]) -> None:
+        """Send ``target`` the slots that the driver read for ``Effects.slot_reads``; empty if none was readable."""
+        peer = self._peers.get(target) or self._peers.guests.get(target)
+        if peer is not None:
+            self._teacher.on_slots_read(peer, slots)
+
+    @property
+    def spared_through(self) -> Slot:
+        """The last slot that no other member needs from this log. It may be compacted once the state is durable."""
+        return spared_through(self._standing, self._peers)
+
+    def floor_for(self, witness: NodeId, installed_through: Slot) -> Slot:
+        """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
+
+        ``installed_through`` is the slot of the last snapshot that this node installed from a peer, if any.
+        """
+        return floor_for(self._standing, self._peers, witness, installed_through, is_settled=self.is_settled)
+
+    # --- status ---
+
+    @property
+    def membership(self) -> Membership:
+        return self._standing.membership
+
+    @property
+    def is_storage_full(self) -> bool:
+        """Whether this node refuses new commands because its disk is nearly full, as set by ``on_storage_full``."""
+        return self._fitness.is_full
+
+    @property
+    def is_leading(self) -> bool:
+        return self._proposer.is_leading
+
+    @property
+    def is_voting(self) -> bool:
+        return self._standing.is_voting
+
+    @property
+    def problem(self) -> str:
+        """Why this node abstains or is stalled; empty if it is healthy."""
+        return self._standing.abstain_reason or self._fitness.problem
+
+    @property
+    def memory(self) -> Watermark:
+        """This node's watermark, which peers' records are compared with to detect a rollback. Empty if it abstains."""
+        return NO_MEMORY if self._standing.abstain_reason else self._acceptor.memory
+
+    def is_damaged(self, slot: Slot) -> bool:
+        """Return whether the log record of ``slot`` is known to be corrupt, so that rereading it is useless."""
+        return slot in self._standing.damaged
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The current leader (this node while it leads), or None if no live leader is known."""
+        return self._leadership.leader
+
+    @property
+    def peers_heard(self) -> frozenset[NodeId]:
+        """The peers that recently sent a heartbeat, a reply or part of a large message. For status reports only."""
+        since = max(0, self._election.round - self.options.election_rounds)
+        return frozenset(peer.node for peer in self._peers.values() if peer.is_heard(since=since))
+
+    @property
+    def is_quorum_heard(self) -> bool:
+        """Whether this node is, or follows, a leader that reaches a quorum. Updated in each heartbeat round."""
+        return self._election.is_happy
+
+    def oldest_write_age_s(self, now_s: float) -> float:
+        """Return the age of the oldest log write that is not durable yet, or 0 if there is none."""
+        return self._pending_writes.oldest_age_s(now_s)
+
+    @property
+    def peers_abstaining(self) -> frozenset[NodeId]:
+        """The members that report that they abstain. Each can vote again only by joining under a new node id."""
+        return frozenset(peer.node for peer in self._peers.values() if peer.reply and peer.reply.is_abstaining)
+
+    @property
+    def fetched_bytes(self) -> int | None:
+        """The bytes received of the snapshot that is being fetched, or None if no transfer is running."""
+        return self._catch_up.fetched_bytes
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether this node leads and knows that the cluster no longer needs any removed member (M9)."""
+        return self._members.is_settled
+
+    @property
+    def is_own_change_chosen(self) -> bool:
+        """Whether the current membership is the one that ``change_members`` last proposed, in the same slot.
+
+        The slot distinguishes this node's proposal from an identical one made by a later leader.
+        """
+        return self._proposer.last_change == (self._standing.changed_at, self._standing.membership)
+
+    @property
+    def established_at(self) -> Slot | None:
+        """This leader's barrier slot once it is chosen, which settles all slots of earlier ballots; otherwise None."""
+        return self._proposer.barrier_slot if self._proposer.is_settled else None
+
+    @property
+    def promise(self) -> Ballot:
+        return self._acceptor.promise
+
+    @property
+    def chosen_through(self) -> Slot:
+        return self._standing.chosen_through
+
+    @property
+    def contradiction(self) -> Contradiction | None:
+        """The voters whose state digest differs from this node's, unless a majority is known to agree with it."""
+        return self._divergence.contradiction
+
+    @property
+    def agreed_through(self) -> Slot:
+        """The last slot at which a quorum is known to have the same state digest as this node."""
+        return self._divergence.agreed_through
+
+    @property
+    def clock_offset_ms(self) -> int | None:
+        """How far this node's wall clock is ahead of the quorum clock, or None if that is unknown (P11)."""
+        return self._log_time.offset_ms
+
+    @property
+    def is_clock_astray(self) -> bool:
+        return self.node in self._log_time.astray
+
+    @property
+    def log_time_ahead_ms(self) -> int:
+        """How far log time is ahead of the quorum clock; 0 unless the lead exceeds ``clock_offset_max_s``."""
+        return self._log_time.ahead_ms if self._log_time.is_ahead else 0
+
+    @property
+    def compacted_through(self) -> Slot:
+        return self._standing.compacted_through
+
+    @property
+    def goal(self) -> Slot:
+        """The highest slot that this node or any peer has reported as chosen."""
+        return self._catch_up.goal
+
+    @property
+    def role(self) -> Role:
+        return self._proposer.role
+
+    @property
+    def submissions_waiting(self) -> int:
+        """The number of queued submissions that have no slot yet."""
+        return len(self._waiting.queue)
+
+    def statistics(self) -> ReplicaStatistics:
+        receivers = (self._acceptor, self._proposer, self._learner, self._catch_up)
+        return ReplicaStatistics(
+            ballots_begun=self._leadership.ballots_begun,
+            times_leader=self._leadership.times_leader,
+            damaged_received=sum(role.damaged_received_count for role in receivers),
+            slots_in_flight=len(self._proposer.inflight.values_in_flight),
+            submissions_waiting=len(self._waiting),
+            batches_held=self._waiting.batches_held,
+        )
+
+    def sizes(self) -> list[Size]:
+        """Return the size and limit of each in-memory collection. The limits depend only on the options."""
+        roles = (self._acceptor, self._proposer.inflight, self._waiting, self._learner, self._catch_up, self._reads)
+        return [size for role in roles for size in role.sizes()]
+
+    def _check_between_inputs(self) -> None:
+        """Check the invariants before each input of a turn but the first. ``take_effects`` checks after the last."""
+        if self._has_input:
+            self.check_invariants()
+        self._has_input = True
+
+    def check_invariants(self) -> None:
+        """Check that the state of all roles is consistent. An ``AssertionError`` means a bug in the core."""
+        self._standing.check_invariants()
+        self._peers.check_invariants(self._standing.membership)
+        self._acceptor.check_invariants()
+        self._proposer.check_invariants()
+        self._waiting.check_invariants()
+        self._learner.check_invariants()
+        self._catch_up.check_invariants()
+        self._leadership.check_invariants()
+        self._pending_writes.check_invariants()

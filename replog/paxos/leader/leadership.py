@@ -107,7 +107,7 @@ class Leadership:
             elif self._election.should_rise():
                 self.step_down("a voter is stuck above its ballot")
                 self._take_over(now_s)
-            elif self._proposer.is_outrun and not self._proposer.stop_slot:
+            elif self._proposer.inflight.is_outrun and not self._proposer.stop_slot:
                 self.step_down("others have chosen what it would propose next")
         elif self._proposer.is_standing and self._election.should_step_down(self._options.election_rounds):
             self.step_down("phase 1 came to nothing for one election timeout")
@@ -115,7 +115,7 @@ class Leadership:
         self.give_way()
         self._watch_clock(now_s)
         is_leading = self._proposer.is_leading
-        chosen_through = self._proposer.chosen_through if is_leading else self._standing.chosen_through
+        chosen_through = self._proposer.inflight.chosen_through if is_leading else self._standing.chosen_through
         self._election.begin_round(self._proposer.ballot if is_leading else BALLOT_ZERO, chosen_through, now_s)
 
     def _judge(self, now_s: float) -> None:
@@ -214,7 +214,7 @@ class Leadership:
             return
         assert self._proposer.ballot == self._acceptor.promise, (self._proposer.ballot, self._acceptor.promise)  # P1
         self._proposer.lead(self._standing.chosen_through)
-        for value in self._proposer.values_in_flight:
+        for value in self._proposer.inflight.values_in_flight:
             self._log_time.on_stamp(stamp_of(value))
         self.times_leader += 1
         self._reads.begin_ballot(self._proposer.ballot)

@@ -1,14 +1,14 @@
-"""Proposals in flight: the slots of one ballot that are proposed and not chosen yet, and who was sent them.
+"""The leader's in-flight window: slots that are proposed but not chosen yet, with their votes.
 
-It owns their votes and what each peer has not answered. It does not know how a ballot begins or ends, or whether
-anything may be proposed. What it protects is memory, and that slots are given without a gap.
+``Inflight`` assigns slots without gaps, sends and resends the Accepts, and limits the unacknowledged Accepts per peer
+(flow control, like ``Inflights`` in etcd's raft). ``Proposer`` decides what is proposed and when.
 """
 
 from __future__ import annotations
 
 import attrs
 
-from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.messages import Accept
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.local_state import LocalState
@@ -18,14 +18,14 @@ from replog.paxos.shared.peers import Peer, Peers
 
 @attrs.define(eq=False)
 class _Proposal:
-    """A value in flight and who voted for it at the proposer's ballot."""
+    """A proposed value and the voters that accepted it at the current ballot."""
 
     accept: Accept
     votes: set[NodeId]
 
 
 class Inflight:
-    """What ``Proposer`` has under way at its ballot."""
+    """The proposals of one ballot that are not chosen yet. Call ``reset`` when a ballot starts or ends."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._node = standing.node
@@ -33,96 +33,116 @@ class Inflight:
         self._outbox = outbox
         self._standing = standing
         self._peers = peers
-        self.ballot = BALLOT_ZERO
         self.chosen_through = BEFORE_LOG
-        """While leading: every slot up to here is chosen, though maybe not durable here yet (P5)."""
-        self._drop_proposals()
+        """The leader's commit position. Slots up to here are chosen, but may not be durable on this node yet (P5)."""
+        self.reset(BALLOT_ZERO)
 
-    def _drop_proposals(self) -> None:
-        self._proposals: dict[Slot, _Proposal] = {}
-        self._proposals_bytes = 0
-        self._undurable: set[Slot] = set()
-        self._next_slot = Slot(1)
+    def reset(self, ballot: Ballot) -> None:
+        """Drop all proposals. Later ones are made at ``ballot``."""
+        self._ballot = ballot
+        self.proposals: dict[Slot, _Proposal] = {}
+        self.proposals_bytes = 0
+        self.undurable: set[Slot] = set()
+        """Proposed slots that are not yet durable in the leader's own log."""
+        self.next_slot = Slot(1)
         for peer in self._peers.values():
             peer.end_flight()
 
     @property
     def values_in_flight(self) -> list[bytes]:
-        return [proposal.accept.value for proposal in self._proposals.values()]
+        return [proposal.accept.value for proposal in self.proposals.values()]
 
     @property
     def is_outrun(self) -> bool:
-        """Whether others have chosen the next slot: a later ballot has, or the disks of a quorum were set back."""
-        return self._next_slot <= self._standing.taught_through or self._next_slot <= self._standing.installing_through
+        """Whether the next slot is already chosen: by a later ballot, or before a quorum's disks were rolled back."""
+        return self.next_slot <= self._standing.taught_through or self.next_slot <= self._standing.installing_through
 
     def sizes(self) -> list[Size]:
         options = self._options
         in_flight = max((len(peer.in_flight) for peer in self._peers.values()), default=0)
         return [
-            Size("proposals", len(self._proposals), options.open_slots_max),
+            Size("proposals", len(self.proposals), options.open_slots_max),
             Size("proposals in flight to a peer", in_flight, options.accept_ahead_slots_max),
         ]
 
-    def _check_window(self) -> None:
-        """Of a leader: every slot above what is chosen is proposed at its ballot, and counted."""
+    def check_window(self) -> None:
+        """Assert that the proposals fill the slots above ``chosen_through`` without gaps, at the current ballot."""
         expected, size = self.chosen_through + 1, 0
-        for slot, proposal in self._proposals.items():
-            assert slot == expected, (expected, list(self._proposals))  # P4: without gaps
-            assert proposal.accept.ballot == self.ballot, (proposal.accept.ballot, self.ballot)  # P5
+        for slot, proposal in self.proposals.items():
+            assert slot == expected, (expected, list(self.proposals))  # P4: without gaps
+            assert proposal.accept.ballot == self._ballot, (proposal.accept.ballot, self._ballot)  # P5
             expected += 1
             size += len(proposal.accept.value)
-        assert expected == self._next_slot, (expected, self._next_slot)  # P4
-        assert self._proposals_bytes == size, (self._proposals_bytes, size)
-        for slot in self._undurable:
+        assert expected == self.next_slot, (expected, self.next_slot)  # P4
+        assert self.proposals_bytes == size, (self.proposals_bytes, size)
+        for slot in self.undurable:
             assert slot < expected, (slot, expected)
 
-    def _check_flight(self, peer: Peer) -> None:
-        """What a peer has not answered was proposed, and is counted."""
+    def check_peer(self, peer: Peer) -> None:
+        """Assert that a peer's unacknowledged Accepts were proposed and that their byte count is right."""
         size = 0
         for slot, (sent_bytes, _) in peer.in_flight.items():
-            assert slot < self._next_slot, (peer.node, slot, self._next_slot)
+            assert slot < self.next_slot, (peer.node, slot, self.next_slot)
             size += sent_bytes
         assert peer.in_flight_bytes == size, (peer.node, peer.in_flight_bytes, size)
 
-    def _propose(self, value: bytes, crc: int) -> None:
-        slot = self._next_slot
+    def propose(self, value: bytes, crc: int) -> None:
+        """Assign the next slot to ``value`` and send an Accept to every voter, this node included."""
+        slot = self.next_slot
         assert slot > self.chosen_through, (slot, self.chosen_through)  # P5
-        self._next_slot = Slot(slot + 1)
-        accept = Accept(self.ballot, slot, crc, value, self.chosen_through)
-        self._proposals[slot] = _Proposal(accept, set())
-        self._proposals_bytes += len(value)
-        self._undurable.add(slot)
+        self.next_slot = Slot(slot + 1)
+        accept = Accept(self._ballot, slot, crc, value, self.chosen_through)
+        self.proposals[slot] = _Proposal(accept, set())
+        self.proposals_bytes += len(value)
+        self.undurable.add(slot)
         self._outbox.send(self._node, accept)
         for peer in self._peers.voters:
             self._send_accept(peer, accept)
 
-    def _send_withheld(self, peer: Peer) -> None:
-        """A peer has answered something: the next ones that it was not sent, as far as its bound allows."""
+    def advance(self, sender: NodeId) -> None:
+        """Advance ``chosen_through`` over the consecutive slots that have a quorum after ``sender``'s vote."""
+        while (proposal := self.proposals.get(Slot(self.chosen_through + 1))) is not None:
+            if not self._standing.membership.is_quorum(proposal.votes):
+                return
+            self.chosen_through = proposal.accept.slot
+            self._peers.decisive = sender
+            self.proposals_bytes -= len(proposal.accept.value)
+            del self.proposals[self.chosen_through]
+
+    def send_unvoted(self, peer: Peer) -> None:
+        """Send a reconnected peer every proposal that it has not voted for."""
+        for proposal in self.proposals.values():
+            if peer.node not in proposal.votes:
+                self._send_accept(peer, self._with_chosen_through(proposal.accept))
+
+    def send_withheld(self, peer: Peer) -> None:
+        """Send a peer the proposals that flow control held back, as far as its limit now allows."""
         peer.is_withheld_from = False
-        for slot, proposal in self._proposals.items():
+        for slot, proposal in self.proposals.items():
             if slot not in peer.in_flight and peer.node not in proposal.votes:
                 self._send_accept(peer, self._with_chosen_through(proposal.accept))
                 if peer.is_withheld_from:
                     return
 
-    def _send_again(self) -> None:
-        """What was dropped, to whoever has not voted; what is chosen meanwhile the peer learns from the log.
+    def resend_dropped(self) -> None:
+        """Resend the Accepts that a voter is known to have dropped. It learns already chosen slots by catching up.
 
-        Anything else may be on its way, and another copy would make a slow link slower.
+        Other Accepts may still be in transit, and a second copy would only make a slow connection slower.
         """
         for peer in self._peers.voters:
             in_flight = peer.in_flight
             if in_flight and next(iter(in_flight.values()))[1] < peer.dropped_before:
                 peer.land([slot for slot, (_, sent_in) in in_flight.items() if sent_in < peer.dropped_before])
-                self._send_withheld(peer)
+                self.send_withheld(peer)
 
     def _with_chosen_through(self, accept: Accept) -> Accept:
         return Accept(accept.ballot, accept.slot, accept.crc, accept.value, self.chosen_through)
 
     def _send_accept(self, peer: Peer, accept: Accept) -> None:
-        """Send unless the peer has too much unanswered: then with its next answer, or from the log when it asks.
+        """Send an Accept unless the peer has too many unacknowledged ones (backpressure) or is disconnected.
 
-        Over a closed link nothing leaves; all of it is sent when one is open.
+        A withheld Accept is sent after the peer's next vote or reconnection, or the peer learns the slot by catching
+        up.
         """
         if peer.is_link_closed:
             return

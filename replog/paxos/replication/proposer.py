@@ -1,11 +1,13 @@
-"""The proposer: one ballot, phase 1 once over all open slots, then phase 2 slot after slot.
+"""The Paxos proposer: runs phase 1 once per ballot for all open slots, then phase 2 for each slot.
 
-It owns the ballot it leads or tries to lead at, the proposals in flight and their votes. It does not know what its own
-acceptor has promised, how a peer is reached, or who ought to lead. Rules it protects: it proposes at its ballot what
-phase 1 found before anything new (P4); a slot is chosen only by a quorum at this ballot, each vote counted once (P5);
-it proposes nothing above a change of members, and its ballot ends with the membership that counts it (M1, M2).
+``Proposer`` owns this node's ballot and counts the votes. ``Leadership`` decides when a ballot starts and ends.
+Invariants:
 
-``ROLE_CHANGES`` is its state table.
+- Values found in phase 1 are proposed again before any new value (P4).
+- A slot is chosen only by a quorum of votes at this ballot, each voter counted once (P5).
+- Nothing is proposed above a membership change, and a ballot ends with its membership (M1, M2).
+
+``ROLE_CHANGES`` lists the state transitions.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import enum
 from collections.abc import Callable
 from typing import Final
 
-from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accepted, Nack, Prepare, Promise
@@ -30,7 +32,7 @@ from .promises import Promises
 
 
 class Role(enum.Enum):
-    """What the proposer is doing."""
+    """The state of the proposer."""
 
     FOLLOWING = "following"
     PREPARING = "preparing"
@@ -41,16 +43,16 @@ class Role(enum.Enum):
 _FOLLOWING, _LEADING = Role.FOLLOWING, Role.LEADING
 
 ROLE_CHANGES: Final = {
-    (Role.FOLLOWING, Role.PREPARING): "it begins a ballot",
+    (Role.FOLLOWING, Role.PREPARING): "the node starts a ballot",
     (Role.PREPARING, Role.CATCHING_UP): "a quorum has promised",
-    (Role.CATCHING_UP, Role.LEADING): "it has learned what is chosen there, if it lacked any",
-    **{(role, Role.FOLLOWING): "a higher ballot, no quorum, or the end of its membership" for role in Role},
+    (Role.CATCHING_UP, Role.LEADING): "the node has learned every slot that the quorum reported as chosen",
+    **{(role, Role.FOLLOWING): "a higher ballot, no quorum, or a membership change" for role in Role},
 }
-"""From which role to which, and when; any other change is a mistake of ours."""
+"""The legal state transitions and their causes. Any other transition is a bug."""
 
 
-class Proposer(Inflight):
-    """Proposes at one ballot at a time; told by the election when to begin and by the replica when to stop."""
+class Proposer:
+    """Runs this node's ballots, one at a time."""
 
     def __init__(
         self,
@@ -61,20 +63,26 @@ class Proposer(Inflight):
         waiting: Batcher,
         checksum: Callable[[bytes], int],
     ) -> None:
-        super().__init__(options, outbox, standing, peers)
+        self._node = standing.node
+        self._options = options
+        self._outbox = outbox
+        self._standing = standing
+        self._peers = peers
+        self.ballot = BALLOT_ZERO
+        self.inflight = Inflight(options, outbox, standing, peers)
         self._waiting = waiting
         self._checksum = checksum
         self.role = Role.FOLLOWING
         self._become(Role.FOLLOWING)
         self.barrier_slot = BEFORE_LOG
-        """The first slot of this ballot's own; a read waits until it is applied."""
+        """The first slot that this ballot fills itself, like a Raft leader's no-op. Reads wait until it is applied."""
         self.catch_up_through = BEFORE_LOG
-        """While catching up: what must be learned before leading (P4)."""
+        """The last slot that this node must learn before it may lead (P4)."""
         self.damaged_received_count = 0
         self.last_change: tuple[Slot, Membership] | None = None
-        """The slot and the value of the last membership change that this node was asked for and proposed."""
+        """The slot and value of the last membership change that this node proposed on request."""
         self.began_at_s = 0.0
-        """When its ballot was begun."""
+        """When the current ballot started."""
         self._reset()
 
     def _reset(self) -> None:
@@ -82,49 +90,49 @@ class Proposer(Inflight):
         self._nacked_by: set[NodeId] = set()
         self._prepare = Prepare(self.ballot, Slot(1))
         self._prepared_in: dict[NodeId, int] = {}
-        """Who was sent it, and ``Peer.asked_round`` then."""
+        """The peers that were sent the Prepare, each with its ``Peer.asked_round`` at that time."""
         self.stop_slot = BEFORE_LOG
-        """Where this ballot's change of members stands, if it has proposed one: nothing is proposed above it (M1)."""
-        self._drop_proposals()
+        """The slot of the membership change proposed at this ballot, if any. Nothing is proposed above it (M1)."""
+        self.inflight.reset(self.ballot)
 
     def _become(self, role: Role) -> None:
         assert (self.role, role) in ROLE_CHANGES, (self.role, role)
         self.role = role
         self.is_leading = role is Role.LEADING
         self.is_following = role is Role.FOLLOWING
-        """Asked in each turn, and a member of an enum takes ten times as long to look up."""
+        """Cached because each turn reads it, and looking up an enum member is ten times slower."""
 
-    # --- questions ---
+    # --- status ---
 
     @property
     def is_waiting(self) -> bool:
-        """Whether something it sent may have to be sent again."""
-        return bool(self._proposals) if self.is_leading else self.role is Role.PREPARING
+        """Whether a Prepare or an Accept is unanswered and may need to be resent."""
+        return bool(self.inflight.proposals) if self.is_leading else self.role is Role.PREPARING
 
     @property
     def is_standing(self) -> bool:
-        """Whether it has begun a ballot and does not lead yet."""
+        """Whether this node is a candidate: it has started a ballot but does not lead yet."""
         return not (self.is_following or self.is_leading)
 
     @property
     def is_stopped(self) -> bool:
-        """Whether its votes have made a change of members chosen: the ballot is over but for that word (M5)."""
-        return BEFORE_LOG < self.stop_slot <= self.chosen_through
+        """Whether this ballot has chosen a membership change. All that remains is to announce it (M5)."""
+        return BEFORE_LOG < self.stop_slot <= self.inflight.chosen_through
 
     @property
     def has_adopted_stop(self) -> bool:
-        """Whether phase 1 found a change of members: it may be chosen, and the new ones may go on already (M13)."""
+        """Whether phase 1 found a membership change. The new voters may already be choosing slots (M13)."""
         return BEFORE_LOG < self.stop_slot == self.barrier_slot
 
     @property
     def is_settled(self) -> bool:
-        """Whether a quorum has voted at this ballot, and so has durably followed the membership that counts it (M9)."""
-        return self.is_leading and self.chosen_through >= self.barrier_slot
+        """Whether the barrier slot is chosen, which proves that a quorum has durably adopted the membership (M9)."""
+        return self.is_leading and self.inflight.chosen_through >= self.barrier_slot
 
     # --- phase 1 ---
 
     def begin(self, ballot: Ballot, from_slot: Slot, now_s: float) -> None:
-        """Phase 1a at ``ballot`` for every slot from ``from_slot`` on (P3)."""
+        """Start phase 1: send a Prepare at ``ballot`` for all slots from ``from_slot`` on (P3)."""
         assert ballot > self.ballot, (ballot, self.ballot)
         assert ballot.node == self._node, (ballot, self._node)
         self.ballot = ballot
@@ -139,9 +147,9 @@ class Proposer(Inflight):
             self._ask_to_promise(peer)
 
     def on_promise(self, sender: NodeId, message: Promise) -> None:
-        """Gather one piece of phase 1b; with a quorum complete, adopt what was reported.
+        """Collect one part of a Promise, and start catching up once a quorum has promised.
 
-        A piece with a damaged value is as good as lost: the question is asked again (P10).
+        A part with a corrupt value is treated as lost, so the Prepare is resent (P10).
         """
         if self.role is not Role.PREPARING or message.ballot != self.ballot:
             return
@@ -157,24 +165,24 @@ class Proposer(Inflight):
             self.catch_up_through = self._promises.chosen_through(complete)
 
     def lead(self, learned_through: Slot) -> None:
-        """Phase 2 begins: first what phase 1 found, gaps filled with no-ops, then this ballot's own barrier (P4)."""
+        """Start phase 2: propose the values found in phase 1, fill gaps with no-ops, then propose the barrier (P4)."""
         assert self.role is Role.CATCHING_UP, self.role
         assert learned_through >= self.catch_up_through, (learned_through, self.catch_up_through)
         self._become(Role.LEADING)
-        self.chosen_through = learned_through
-        self._next_slot = Slot(learned_through + 1)
+        self.inflight.chosen_through = learned_through
+        self.inflight.next_slot = Slot(learned_through + 1)
         plan = self._promises.plan(self._standing.membership, above=learned_through)
         no_op_crc = self._checksum(NO_OP)
         for record in plan.values:
             if record is None:
-                self._propose(NO_OP, no_op_crc)
+                self.inflight.propose(NO_OP, no_op_crc)
             else:
-                self._propose(record.value, record.crc)
+                self.inflight.propose(record.value, record.crc)
         self._promises = Promises()
         if plan.has_stop:
-            self.barrier_slot = self.stop_slot = Slot(self._next_slot - 1)
+            self.barrier_slot = self.stop_slot = Slot(self.inflight.next_slot - 1)
         else:
-            self.barrier_slot = self._next_slot
+            self.barrier_slot = self.inflight.next_slot
             self._propose_members(self._standing.membership)
         self._outbox.notice(
             NoticeKind.BECAME_LEADER,
@@ -185,83 +193,75 @@ class Proposer(Inflight):
 
     def _propose_members(self, membership: Membership) -> None:
         value = encode_value(membership)
-        self._propose(value, self._checksum(value))
+        self.inflight.propose(value, self._checksum(value))
 
     # --- phase 2 ---
 
     @property
     def can_change_members(self) -> bool:
-        """Whether its barrier is chosen, and no change of members is open (M1)."""
-        return self.is_settled and not self.stop_slot and not self.is_outrun
+        """Whether the barrier slot is chosen and no other membership change is pending (M1)."""
+        return self.is_settled and not self.stop_slot and not self.inflight.is_outrun
 
     def change_members(self, membership: Membership) -> None:
-        """The last proposal of this ballot; the slots below it may be in flight (M1)."""
-        assert self.can_change_members, (self.role, self.stop_slot, self.chosen_through, self.barrier_slot)  # M1
+        """Propose a membership change as the last value of this ballot. Earlier slots may still be in flight (M1)."""
+        assert self.can_change_members, (self.role, self.stop_slot, self.inflight.chosen_through)  # M1
         assert membership.follows(self._standing.membership), (membership, self._standing.membership)
-        self.stop_slot = self._next_slot
+        self.stop_slot = self.inflight.next_slot
         self.last_change = self.stop_slot, membership
         self._propose_members(membership)
 
     def fill_window(self, time_ms: int) -> None:
-        """Join waiting submissions into batches while the window has room.
+        """Propose batches of queued submissions, stamped with log time ``time_ms``, until the window is full.
 
-        A batch waits for the leader's own previous write, so it grows while the disk works, and maybe a moment more
-        (``Batcher``). ``time_ms`` is the log time they are stamped with.
+        A batch waits for the leader's previous log write, so batches grow with the fsync latency. ``Batcher`` may delay
+        a small batch a little longer.
         """
         while self.can_propose:
             value = encode_value(Batch(time_ms, self._waiting.next_batch()))
-            self._propose(value, self._checksum(value))
+            self.inflight.propose(value, self._checksum(value))
 
     @property
     def can_propose(self) -> bool:
-        """Whether something waits for a slot and the window has room for it."""
+        """Whether a submission is queued and the window has capacity for another batch."""
         return (
             self.is_leading
             and len(self._waiting.queue) > 0
             and not self.stop_slot
-            and len(self._undurable) < self._options.undurable_slots_max
-            and len(self._proposals) < self._options.window_slots
-            and self._proposals_bytes + self._options.batch_bytes_max <= self._options.window_bytes
-            and not self.is_outrun
+            and len(self.inflight.undurable) < self._options.undurable_slots_max
+            and len(self.inflight.proposals) < self._options.window_slots
+            and self.inflight.proposals_bytes + self._options.batch_bytes_max <= self._options.window_bytes
+            and not self.inflight.is_outrun
         )
 
     def on_accepted(self, sender: NodeId, message: Accepted) -> None:
-        """Phase 2b: count each voter once a slot, at this ballot only (P5)."""
+        """Count a phase 2b vote. Each voter counts once per slot, and only at the current ballot (P5)."""
         membership = self._standing.membership
         if self.role is not Role.LEADING or message.ballot != self.ballot or not membership.is_voter(sender):
             return
         if sender == self._node:
-            self._undurable = {slot for slot in self._undurable if not message.first_slot <= slot <= message.last_slot}
+            self.inflight.undurable = {
+                slot for slot in self.inflight.undurable if not message.first_slot <= slot <= message.last_slot
+            }
         peer = self._peers.get(sender)
-        lowest = max(message.first_slot, Slot(self.chosen_through + 1))
+        lowest = max(message.first_slot, Slot(self.inflight.chosen_through + 1))
         if peer is not None:
             peer.promised = message.ballot
             if message.last_slot > peer.voted_through:
                 peer.voted_through = message.last_slot
             peer.land([slot for slot in peer.in_flight if message.first_slot <= slot <= message.last_slot])
-        for number in range(lowest, min(message.last_slot, Slot(self._next_slot - 1)) + 1):
-            proposal = self._proposals[Slot(number)]
+        for number in range(lowest, min(message.last_slot, Slot(self.inflight.next_slot - 1)) + 1):
+            proposal = self.inflight.proposals[Slot(number)]
             proposal.votes.add(sender)
         if peer is not None and peer.is_withheld_from:
-            self._send_withheld(peer)
-        self._advance(sender)
+            self.inflight.send_withheld(peer)
+        self.inflight.advance(sender)
 
-    def _advance(self, sender: NodeId) -> None:
-        """Move over the slots that the vote of ``sender`` has made chosen, in order, without gaps."""
-        while (proposal := self._proposals.get(Slot(self.chosen_through + 1))) is not None:
-            if not self._standing.membership.is_quorum(proposal.votes):
-                return
-            self.chosen_through = proposal.accept.slot
-            self._peers.decisive = sender
-            self._proposals_bytes -= len(proposal.accept.value)
-            del self._proposals[self.chosen_through]
-
-    # --- over lossy links ---
+    # --- retransmission ---
 
     def resend(self) -> None:
-        """Repeat what was dropped on its way."""
-        if self._proposals:
-            self._send_again()
+        """Resend the Accepts or Prepares that peers have dropped."""
+        if self.inflight.proposals:
+            self.inflight.resend_dropped()
         elif not self.is_leading and self.role is Role.PREPARING:
             for peer in self._peers.voters:
                 if self._prepared_in.get(peer.node, -1) < peer.dropped_before:
@@ -270,23 +270,21 @@ class Proposer(Inflight):
     def _ask_to_promise(self, peer: Peer) -> None:
         if not self._promises.is_complete_from(peer.node):
             self._prepared_in[peer.node] = peer.asked_round
-            self._outbox.send_after_write(peer.node, self._prepare)  # P1: the own acceptor has promised it
+            self._outbox.send_after_write(peer.node, self._prepare)  # P1: after this node's own promise is durable
 
     def on_link_opened(self, peer: Peer) -> None:
-        """What was under way on the old link is lost: send it on the new one."""
+        """Resend the Prepare or Accepts that ``peer`` has not answered; the old connection may have lost them."""
         peer.end_flight()
         if not peer.is_voter:
             return
         if self.role is Role.PREPARING:
             self._ask_to_promise(peer)
-        for proposal in self._proposals.values():
-            if peer.node not in proposal.votes:
-                self._send_accept(peer, self._with_chosen_through(proposal.accept))
+        self.inflight.send_unvoted(peer)
 
     # --- the end of a ballot ---
 
     def on_nack(self, sender: NodeId, message: Nack) -> None:
-        """A voter promised more; without a quorum of others this ballot can go no further."""
+        """Record that a voter promised a higher ballot. Step down if the remaining voters are not a quorum."""
         if self.role is Role.FOLLOWING or message.ballot != self.ballot:
             return
         self._nacked_by.add(sender)
@@ -296,7 +294,7 @@ class Proposer(Inflight):
             self.step_down(f"a quorum is out of reach: {message.promise} was promised")
 
     def step_down(self, reason: str) -> None:
-        """Give the ballot up. Queued submissions were definitely not done; those in flight may be chosen yet."""
+        """Abandon the ballot. Queued submissions are dropped and never applied; proposed ones may still be chosen."""
         if self.role is Role.FOLLOWING:
             return
         self._outbox.notice(
@@ -310,14 +308,14 @@ class Proposer(Inflight):
         self._reset()
 
     def end_era(self) -> None:
-        """The membership that counted this ballot is over (M2); what waits for a slot is kept for the next ballot."""
+        """End the ballot because its membership has ended (M2). Queued submissions stay for the next ballot."""
         if self.is_stopped:
-            assert self._next_slot == self.stop_slot + 1, (self._next_slot, self.stop_slot)  # M2
+            assert self.inflight.next_slot == self.stop_slot + 1, (self.inflight.next_slot, self.stop_slot)  # M2
         self._become(Role.FOLLOWING)
         self._reset()
 
     def drop_waiting(self, was: Role, reason: str) -> None:
-        """No ballot follows the one that ``end_era`` ended: what waited for it was definitely not done."""
+        """Drop the submissions that ``end_era`` kept, because no new ballot follows. They are never applied."""
         assert self.role is Role.FOLLOWING, self.role
         dropped = self._waiting.close()
         self._outbox.notice(
@@ -325,8 +323,8 @@ class Proposer(Inflight):
         )
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
-        role, after = self.role, self._next_slot
+        """Assert that the role, the ballot and the in-flight proposals are consistent."""
+        role, after = self.role, self.inflight.next_slot
         assert self.is_leading == (role is _LEADING), role
         assert self.is_following == (role is _FOLLOWING), role
         assert self._waiting.is_open != self.is_following, role
@@ -335,13 +333,13 @@ class Proposer(Inflight):
             assert self.ballot.node == self._node, self.ballot
             assert self.ballot.era == self._standing.membership.era, self.ballot  # M2
         if self.is_leading:
-            self._check_window()
+            self.inflight.check_window()
         else:
-            assert not self._proposals, (role, sorted(self._proposals))
-            assert self._proposals_bytes == 0, self._proposals_bytes
+            assert not self.inflight.proposals, (role, sorted(self.inflight.proposals))
+            assert self.inflight.proposals_bytes == 0, self.inflight.proposals_bytes
         for peer in self._peers.values():
             if peer.in_flight:
                 assert self.is_leading and peer.is_voter and not peer.is_link_closed, (role, peer)  # noqa: PT018
-                self._check_flight(peer)
+                self.inflight.check_peer(peer)
             else:
                 assert peer.in_flight_bytes == 0, (peer.node, peer.in_flight_bytes)

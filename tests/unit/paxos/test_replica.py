@@ -699,8 +699,8 @@ BROKEN: dict[str, Callable[[Replica], object]] = {
     "a member is not known": lambda replica: replica._peers.popitem(),
     "it leads and follows": lambda replica: setattr(replica._election, "leader", next(iter(replica._peers))),
     "it leads and takes nothing": lambda replica: setattr(replica._waiting, "is_open", False),
-    "its window is miscounted": lambda replica: setattr(replica._proposer, "_proposals_bytes", 1),
-    "a gap is left in its window": lambda replica: setattr(replica._proposer, "_next_slot", Slot(9)),
+    "its window is miscounted": lambda replica: setattr(replica._proposer.inflight, "proposals_bytes", 1),
+    "a gap is left in its window": lambda replica: setattr(replica._proposer.inflight, "next_slot", Slot(9)),
     "something is sent over a closed link": _sent_over_a_closed_link,
     "a write has no ticket": lambda replica: replica._pending_writes._under_way.append(Written(0, 0.0, (), [], [])),
 }

@@ -131,7 +131,7 @@ MUTANTS = (
         (
             Change(
                 PROPOSER,
-                "self._outbox.send_after_write(peer.node, self._prepare)  # P1: the own acceptor has promised it",
+                "self._outbox.send_after_write(peer.node, self._prepare)",
                 "self._outbox.send(peer.node, self._prepare)",
             ),
         ),
@@ -158,15 +158,15 @@ MUTANTS = (
         (
             Change(
                 PROPOSER,
-                "                self._propose(NO_OP, no_op_crc)\n",
-                "                self._next_slot = Slot(self._next_slot + 1)\n",
+                "                self.inflight.propose(NO_OP, no_op_crc)\n",
+                "                self.inflight.next_slot = Slot(self.inflight.next_slot + 1)\n",
             ),
             Change(
                 PROPOSER,
-                "            proposal = self._proposals[Slot(number)]\n",
-                "            if Slot(number) not in self._proposals:\n"
+                "            proposal = self.inflight.proposals[Slot(number)]\n",
+                "            if Slot(number) not in self.inflight.proposals:\n"
                 "                continue\n"
-                "            proposal = self._proposals[Slot(number)]\n",
+                "            proposal = self.inflight.proposals[Slot(number)]\n",
             ),
         ),
     ),
@@ -265,8 +265,8 @@ MUTANTS = (
         (
             Change(
                 "paxos/replication/inflight.py",
-                "self._proposals[slot] = _Proposal(accept, set())",
-                "self._proposals[slot] = _Proposal(accept, {self._node})",
+                "self.proposals[slot] = _Proposal(accept, set())",
+                "self.proposals[slot] = _Proposal(accept, {self._node})",
             ),
         ),
     ),
@@ -310,8 +310,8 @@ MUTANTS = (
         (
             Change(
                 REPLICA,
-                "self._reads.begin_round(max(self._proposer.chosen_through, self._proposer.barrier_slot), self._now_s)",
-                "self._reads.begin_round(self._proposer.chosen_through, self._now_s)",
+                "max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot)",
+                "self._proposer.inflight.chosen_through",
             ),
         ),
     ),
@@ -469,7 +469,7 @@ MUTANTS = (
             Change(
                 "paxos/replication/proposer.py",
                 "                peer.voted_through = message.last_slot\n",
-                "                peer.voted_through = Slot(self._next_slot)\n",
+                "                peer.voted_through = Slot(self.inflight.next_slot)\n",
             ),
         ),
     ),
@@ -671,7 +671,7 @@ MUTANTS = (
         0,
         (
             Change(ACCEPTOR, "if is_news and not is_own and message.slot <= standing.installing_through:", "if False:"),
-            Change(PROPOSER, "            and not self.is_outrun\n", ""),
+            Change(PROPOSER, "            and not self.inflight.is_outrun\n", ""),
         ),
     ),
     Mutant(

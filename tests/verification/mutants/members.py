@@ -94,7 +94,8 @@ MUTANTS = (
             Change(PROPOSER, "            and not self.stop_slot\n", ""),
             Change(
                 PROPOSER,
-                "            assert self._next_slot == self.stop_slot + 1, (self._next_slot, self.stop_slot)  # M2\n",
+                "            assert self.inflight.next_slot == self.stop_slot + 1, "
+                "(self.inflight.next_slot, self.stop_slot)  # M2\n",
                 "            pass\n",
             ),
         ),
@@ -124,7 +125,7 @@ MUTANTS = (
             Change(
                 PROPOSER,
                 "        assert self.can_change_members, "
-                "(self.role, self.stop_slot, self.chosen_through, self.barrier_slot)  # M1\n",
+                "(self.role, self.stop_slot, self.inflight.chosen_through)  # M1\n",
                 "",
             ),
         ),

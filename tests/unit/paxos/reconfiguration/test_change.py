@@ -263,7 +263,7 @@ def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
     reply = leader._peers[first].reply
     assert reply is not None
     leader._standing.on_chosen(Slot(leader.chosen_through + leader.options.accept_ahead_slots_max + 1))
-    leader._proposer._next_slot = Slot(leader.chosen_through + 1)
+    leader._proposer.inflight.next_slot = Slot(leader.chosen_through + 1)
     refusal = leader.change_members((first, leader.node))
     assert refusal is not None
     assert "make a quorum" in refusal.reason

@@ -174,13 +174,13 @@ def test_each_vote_counts_once() -> None:
     role, _ = leading(membership=FIVE)
     role._waiting.submit(b"x")
     role.fill_window(0)
-    before = role.chosen_through
+    before = role.inflight.chosen_through
     for _ in range(5):
         role.on_accepted(N2, Accepted(ballot(1), Slot(1), Slot(2)))
-    assert role.chosen_through == before
+    assert role.inflight.chosen_through == before
     role.on_accepted(N1, Accepted(ballot(1), Slot(1), Slot(2)))
     role.on_accepted(N4, Accepted(ballot(1), Slot(1), Slot(2)))
-    assert role.chosen_through == 2
+    assert role.inflight.chosen_through == 2
 
 
 def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
@@ -188,7 +188,7 @@ def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
     role, _ = leading()
     role.on_accepted(N2, Accepted(ballot(7, 2), Slot(1), Slot(1)))
     role.on_accepted(N4, Accepted(ballot(1), Slot(1), Slot(1)))
-    assert role.chosen_through == 0
+    assert role.inflight.chosen_through == 0
 
 
 def test_chosen_slots_count_in_order_only() -> None:
@@ -199,10 +199,10 @@ def test_chosen_slots_count_in_order_only() -> None:
         role.fill_window(0)
     for node in (N1, N2):
         role.on_accepted(node, Accepted(ballot(1), Slot(3), Slot(3)))
-    assert role.chosen_through == 0
+    assert role.inflight.chosen_through == 0
     for node in (N1, N2):
         role.on_accepted(node, Accepted(ballot(1), Slot(1), Slot(2)))
-    assert role.chosen_through == 3
+    assert role.inflight.chosen_through == 3
 
 
 def test_the_next_batch_grows_while_the_own_write_is_under_way() -> None:
@@ -226,7 +226,7 @@ def test_a_leader_does_not_run_ahead_of_its_own_disk() -> None:
     role.fill_window(0)
     for node in (N2, N3):
         role.on_accepted(node, Accepted(ballot(1), Slot(1), Slot(2)))
-    assert role.chosen_through == 2
+    assert role.inflight.chosen_through == 2
     role._waiting.submit(b"b")
     role.fill_window(0)
     assert len(proposed(turn)) == 1
@@ -244,7 +244,7 @@ def test_window_and_batch_limits_hold() -> None:
     role.fill_window(0)
     batches = [decode_value(accept.value) for accept in proposed(turn)]
     assert [len(batch.submissions) for batch in batches if isinstance(batch, Batch)] == [2, 2]
-    assert len(role.values_in_flight) == 3
+    assert len(role.inflight.values_in_flight) == 3
 
 
 def test_refusals_name_their_reason() -> None:
@@ -293,7 +293,7 @@ def test_a_slow_peer_is_sent_what_it_missed_with_each_answer() -> None:
     assert slots_sent_to_the_slow_one() == [2, 3, 4]
     role.on_accepted(N1, Accepted(ballot(1), Slot(2), Slot(6)))
     role.on_accepted(N2, Accepted(ballot(1), Slot(1), Slot(6)))
-    assert role.chosen_through == 6
+    assert role.inflight.chosen_through == 6
     role.on_accepted(N3, Accepted(ballot(1), Slot(3), Slot(4)))
     assert slots_sent_to_the_slow_one() == [2, 3, 4, 7]
     turn.clear()

@@ -1,7 +1,4 @@
-"""The ``replog`` command.
-
-Never: decide anything the library should.
-"""
+"""The ``replog`` command. It parses arguments and prints results; the logic belongs in the library."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ __all__ = ["main", *_CLI_KIT_ALIASES]
 
 
 def main() -> NoReturn:
-    """Entry point of the ``replog`` command."""
+    """Run the ``replog`` command and exit. This is the console script's entry point."""
     run_command("replog.cli.app")
 
 

@@ -1,4 +1,4 @@
-"""The ``replog`` command: which words there are. Each command's module is imported only when its word is said."""
+"""The command tree of ``replog``. A subcommand's module is imported only when the command line names it."""
 
 from __future__ import annotations
 
@@ -10,80 +10,80 @@ from replog.cli_kit.runner import add_command, new_app, run
 
 _STARTING = cyclopts.Group("Start", sort_key=1)
 _USING = cyclopts.Group("Use", sort_key=2)
-_WATCHING = cyclopts.Group("Watch and steer", sort_key=3)
+_WATCHING = cyclopts.Group("Monitor and administer", sort_key=3)
 _STORAGE = cyclopts.Group("Data directories", sort_key=4)
-_KEEPING = cyclopts.Group("Keep and bring back", sort_key=5)
+_BACKUP = cyclopts.Group("Back up and restore", sort_key=5)
 _CHECKING = cyclopts.Group("Check", sort_key=6)
 _ABOUT = cyclopts.Group("About", sort_key=7)
 
 _COMMANDS = (
-    (_STARTING, "dev", "node.dev:dev", "Start a whole cluster on this machine and show it live."),
-    (_STARTING, "init", "node.init:init", "Format a data directory for one node, once in its life."),
+    (_STARTING, "dev", "node.dev:dev", "Run a local development cluster with a live status view."),
+    (_STARTING, "init", "node.init:init", "Format a node's data directory for a new cluster."),
     (_STARTING, "join", "cluster.join:join", "Add a node to a running cluster."),
-    (_STARTING, "rejoin", "cluster.join:rejoin", "Bring back a node that can't trust its log."),
+    (_STARTING, "rejoin", "cluster.join:rejoin", "Re-add a node whose log is corrupt or rolled back."),
     (_STARTING, "serve", "node.serve:serve", "Run one replica until SIGTERM or Ctrl-C."),
     (_USING, "submit", "data.submit:submit", "Submit commands to the state machine."),
-    (_USING, "query", "data.query:query", "Ask the state machine."),
-    (_WATCHING, "status", "cluster.status:status", "Show whether a cluster is healthy, and every node."),
-    (_WATCHING, "top", "cluster.top:top", "Show what every node does, live."),
-    (_KEEPING, "archive", "data.archive:archive", "Write the log down as it grows."),
-    (_KEEPING, "restore", "data.restore:restore", "Begin a new cluster with what a backup has."),
-    (_STORAGE, "inspect", "node.inspect:inspect", "Show whose directory it is and what is in it."),
-    (_STORAGE, "verify", "node.inspect:verify", "Check every record of a directory, reading only."),
-    (_CHECKING, "sim", "node.sim:sim", "Run the real core through every fault there is."),
+    (_USING, "query", "data.query:query", "Query the state machine."),
+    (_WATCHING, "status", "cluster.status:status", "Show the health of the cluster and its nodes."),
+    (_WATCHING, "top", "cluster.top:top", "Show live throughput and latency per node."),
+    (_BACKUP, "archive", "data.archive:archive", "Archive the log for point-in-time recovery."),
+    (_BACKUP, "restore", "data.restore:restore", "Create a new cluster from a backup."),
+    (_STORAGE, "inspect", "node.inspect:inspect", "Show a data directory's identity and contents."),
+    (_STORAGE, "verify", "node.inspect:verify", "Check a data directory for corruption."),
+    (_CHECKING, "sim", "node.sim:sim", "Run the deterministic fault simulator."),
     (_CHECKING, "completion", "completion:completion", "Print a shell's completion script."),
 )
 _MEMBER_COMMANDS = (
-    ("list", "cluster.member:list_members", "Show who belongs, as the log says it."),
-    ("add", "cluster.member:add", "Let a node follow, without a vote."),
-    ("promote", "cluster.member:promote", "Let learners vote, in one step."),
-    ("remove", "cluster.member:remove", "Take a node out, for good."),
-    ("replace", "cluster.member:replace", "Let a learner vote in the place of a node."),
-    ("set-address", "cluster.member:set_address", "Say where a member is reached."),
+    ("list", "cluster.member:list_members", "List the cluster's members."),
+    ("add", "cluster.member:add", "Add a learner (a non-voting member)."),
+    ("promote", "cluster.member:promote", "Promote learners to voters."),
+    ("remove", "cluster.member:remove", "Remove a node permanently."),
+    ("replace", "cluster.member:replace", "Replace a node with a learner."),
+    ("set-address", "cluster.member:set_address", "Change the addresses of members."),
     ("wait", "cluster.member:wait", "Wait until a member has caught up."),
 )
-_TRANSFER = (("transfer", "cluster.leader:transfer", "Hand over; wait until another leads."),)
-_TAIL = (("tail", "data.log:tail", "Print chosen slots, as they stand or as they grow."),)
-_CHECK = (("check", "node.config_check:check", "Check a file, show every setting."),)
+_TRANSFER = (("transfer", "cluster.leader:transfer", "Transfer leadership to another node."),)
+_TAIL = (("tail", "data.log:tail", "Print or follow the committed log."),)
+_CHECK = (("check", "node.config_check:check", "Validate a configuration file and show every setting."),)
 _CERT_COMMANDS = (
-    ("ca", "cluster.cert:ca", "Make a cluster's authority, or replace it."),
-    ("node", "cluster.cert:node", "Make certificates for nodes."),
-    ("client", "cluster.cert:client", "Make certificates for clients."),
-    ("list", "cluster.cert:list_", "Show whom there are certificates for."),
+    ("ca", "cluster.cert:ca", "Create or rotate the certificate authority (CA)."),
+    ("node", "cluster.cert:node", "Issue node certificates."),
+    ("client", "cluster.cert:client", "Issue client certificates."),
+    ("list", "cluster.cert:list_", "List certificates and their expiry."),
     ("check", "cluster.cert:check", "Check certificates and their keys."),
-    ("renew", "cluster.cert:renew", "Make new ones in their place."),
+    ("renew", "cluster.cert:renew", "Reissue certificates with new keys."),
 )
 _BACKUP_COMMANDS = (
     ("create", "data.backup:create", "Save a running cluster's state to a file."),
-    ("inspect", "data.backup:inspect", "Show what a backup is."),
-    ("verify", "data.backup:verify", "Show that it can be restored, by doing it."),
-    ("install", "data.backup:install", "Give a stopped node the state of one."),
-    ("prune", "data.backup:prune", "Delete the backups that nobody needs any more."),
+    ("inspect", "data.backup:inspect", "Show a backup's metadata."),
+    ("verify", "data.backup:verify", "Check a backup with a trial restore."),
+    ("install", "data.backup:install", "Replace a stopped node's state with a backup."),
+    ("prune", "data.backup:prune", "Delete old backups according to a retention policy."),
 )
 _RECOVER_COMMANDS = (
-    ("survey", "data.recover:survey", "See what is left, and write a plan."),
-    ("apply", "data.recover:apply", "Begin a new cluster as the plan says."),
-    ("verify", "data.recover:verify", "Compare it with the plan."),
+    ("survey", "data.recover:survey", "Examine the surviving data and write a recovery plan."),
+    ("apply", "data.recover:apply", "Create a new cluster from a recovery plan."),
+    ("verify", "data.recover:verify", "Check a recovered directory against its plan."),
 )
-_BUNDLE = (("bundle", "cluster.debug_bundle:bundle", "Gather what all nodes know of themselves in one file."),)
+_BUNDLE = (("bundle", "cluster.debug_bundle:bundle", "Collect diagnostics from all nodes in one file."),)
 _GROUPS = (
-    (_WATCHING, "leader", "Move leadership.", _TRANSFER),
-    (_WATCHING, "member", "See and change who belongs.", _MEMBER_COMMANDS),
+    (_WATCHING, "leader", "Transfer leadership.", _TRANSFER),
+    (_WATCHING, "member", "List and change the cluster's members.", _MEMBER_COMMANDS),
     (_WATCHING, "log", "Read the log.", _TAIL),
-    (_STARTING, "cert", "Make certificates for TLS.", _CERT_COMMANDS),
-    (_KEEPING, "backup", "Take a cluster's state out of it.", _BACKUP_COMMANDS),
-    (_KEEPING, "recover", "Bring back a cluster that lost a quorum of its disks.", _RECOVER_COMMANDS),
-    (_CHECKING, "debug", "Help whoever looks for a cause.", _BUNDLE),
-    (_CHECKING, "config", "Look at configuration.", _CHECK),
+    (_STARTING, "cert", "Manage TLS certificates.", _CERT_COMMANDS),
+    (_BACKUP, "backup", "Create and manage backups.", _BACKUP_COMMANDS),
+    (_BACKUP, "recover", "Recover a cluster that lost a quorum of its disks.", _RECOVER_COMMANDS),
+    (_CHECKING, "debug", "Collect diagnostics.", _BUNDLE),
+    (_CHECKING, "config", "Check configuration.", _CHECK),
 )
 
 
 def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
-    """The whole command tree; of its modules only those that ``tokens`` name are imported."""
+    """Build the command tree, importing only the modules of the commands that appear in ``tokens``."""
     app = new_app(
         "replog",
-        "A replicated log: three or five replicas agree on one order of commands, and the loss of a minority of them "
-        "loses nothing.\n\nBegin with `replog dev`; `replog status` shows any cluster.",
+        "A replicated log: three or five replicas agree on the order of commands, and no data is lost if a minority of "
+        "them fails.\n\nStart a local cluster with `replog dev`, and check any cluster with `replog status`.",
         version=_version,
     )
     app["--help"].group = app["--version"].group = _ABOUT
@@ -105,5 +105,5 @@ def _version() -> str:
 
 
 def command(tokens: Sequence[str]) -> int:
-    """The ``replog`` command; returns its exit code."""
+    """Run the ``replog`` command with the arguments ``tokens``, and return its exit code."""
     return run(build_app(tokens), tokens)

@@ -1,10 +1,10 @@
-"""What commands share: errors as exit codes, options, output, logging.
+"""Building blocks for command-line programs: exit codes, common options, output and logging.
 
-A program with a command of its own (``shop`` is one) takes from here what makes commands alike: ``run`` turns
-errors into a sentence and an exit code, ``Endpoints`` and ``AsJson`` are the options that mean the same
-everywhere, and ``print_json``, ``print_table`` and ``note`` say where output goes.
+The ``replog`` and ``shop`` commands both use this package, and an application's own command can too. ``run`` converts
+exceptions to an error message and an exit code. ``Endpoints`` and ``AsJson`` declare options that behave the same in
+every command. ``print_json`` and ``print_table`` write to stdout, and ``print_note`` writes to stderr.
 
-Never: be the `replog` command.
+The ``replog`` command itself is in ``replog.cli``.
 """
 
 from __future__ import annotations
@@ -39,6 +39,13 @@ from .printing import (
 from .runner import add_command, new_app, run, settle_in, write_no_core_dumps
 from .signals import stopped_by_signals
 
+# Aliases. Both spellings are public.
+disable_core_dumps = write_no_core_dumps
+print_note = note
+reporting_result = done
+shell_command = typed
+tune_gc = settle_in
+
 __all__ = [
     "DEV_ENDPOINTS",
     "AsJson",
@@ -54,6 +61,7 @@ __all__ = [
     "WholeNumber",
     "add_command",
     "configure_logging",
+    "disable_core_dumps",
     "done",
     "new_app",
     "new_table",
@@ -63,13 +71,17 @@ __all__ = [
     "print_completion",
     "print_json",
     "print_line",
+    "print_note",
     "print_table",
     "print_text",
+    "reporting_result",
     "run",
     "settle_in",
+    "shell_command",
     "stderr_console",
     "stdout_console",
     "stopped_by_signals",
+    "tune_gc",
     "typed",
     "write_no_core_dumps",
 ]

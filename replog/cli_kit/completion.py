@@ -1,4 +1,4 @@
-"""What a shell needs to complete a program's commands, options and their values, and where it looks for that."""
+"""Generate shell completion scripts for bash, zsh and fish, with instructions to install them."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from .printing import note, to_stdout
 
 Shell = Literal["bash", "zsh", "fish"]
 
-_FOLDERS = {
+_DIRECTORIES = {
     "bash": "~/.local/share/bash-completion/completions",
     "zsh": "~/.zfunc",
     "fish": "~/.config/fish/completions",
 }
 _FILES = {"bash": "{0}", "zsh": "_{0}", "fish": "{0}.fish"}
-_ZSH_IS_TOLD = "in ~/.zshrc: fpath=(~/.zfunc $fpath); autoload -Uz compinit; compinit"
+_ZSH_SETUP = "in ~/.zshrc: fpath=(~/.zfunc $fpath); autoload -Uz compinit; compinit"
 
 
 def print_completion(app: cyclopts.App, shell: Shell) -> None:
@@ -25,14 +25,18 @@ def print_completion(app: cyclopts.App, shell: Shell) -> None:
     name = app.name[0]
     script = app.generate_completion(shell=shell).rstrip()
     with to_stdout():
-        sys.stdout.write(f"{script}\n{_zsh_end(name)}\n" if shell == "zsh" else f"{script}\n")
-    folder, file = _FOLDERS[shell], _FILES[shell].format(name)
+        sys.stdout.write(f"{script}\n{_zsh_footer(name)}\n" if shell == "zsh" else f"{script}\n")
+    folder, file = _DIRECTORIES[shell], _FILES[shell].format(name)
     note(("next:", "bold"), f"  mkdir -p {folder}; {name} completion {shell} > {folder}/{file}")
     if shell == "zsh":
-        note(("next:", "bold"), f"  {_ZSH_IS_TOLD}")
+        note(("next:", "bold"), f"  {_ZSH_SETUP}")
 
 
-def _zsh_end(name: str) -> str:
-    """A file in ``$fpath`` is the body of a function, which completes; one that is sourced makes it known."""
+def _zsh_footer(name: str) -> str:
+    """Return the footer that lets the zsh script work both when autoloaded from ``$fpath`` and when sourced.
+
+    An autoloaded file is the body of the completion function, so it must run the completion. A sourced file must
+    register the function with ``compdef``.
+    """
     function = f"_cyclopts_{name}"
     return f'if [[ $funcstack[1] == _{name} ]]; then\n  {function} "$@"\nelse\n  compdef {function} {name}\nfi'

@@ -1,8 +1,8 @@
-"""A console that takes every string for data: it has no markup in it, and no control of the terminal.
+"""A rich console that prints strings literally, to prevent markup and terminal escape injection.
 
-Names, ids and errors come from users and strangers. Style is said apart from the text, by ``rich.text.Text``.
-
-Control characters as people write them, so that a name can't move the cursor or turn a line around.
+Names, ids and error texts come from users and untrusted peers. Markup in them is not interpreted, and control
+characters are printed as escape sequences, so a name cannot move the cursor or reverse the text direction. Apply styles
+with ``rich.text.Text``.
 """
 
 from __future__ import annotations
@@ -19,51 +19,54 @@ from rich.segment import Segment
 from rich.text import Text
 
 _HIDDEN = "\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff"
-"""What moves the cursor, colours, turns the direction of writing, or is no character; the end of a line apart."""
+"""Characters to escape: control characters except newline, Unicode separators, bidi controls, BOM and surrogates."""
 _hidden = re.compile(f"[{_HIDDEN}]")
 _hidden_in_line = re.compile(f"[{_HIDDEN}\n]")
 
 
 def shown(text: str, *, is_line: bool = True) -> str:
-    r"""``text`` with ``\x1b`` for the character of that number; ``\n`` too, unless it may be more than a line."""
-    return (_hidden_in_line if is_line else _hidden).sub(_written, text)
+    r"""Escape the control characters in ``text``, such as ESC to ``\x1b``. Keep newlines if ``is_line`` is false."""
+    return (_hidden_in_line if is_line else _hidden).sub(_escape, text)
 
 
 def shown_in_json(text: str) -> str:
-    r"""JSON that means the same, with ``\u202e`` for the character of that number: it hides in strings alone."""
+    r"""Escape the control characters in serialised JSON, as in ``\u202e``.
+
+    The decoded value does not change, because these characters can occur only inside JSON strings.
+    """
     return _hidden.sub(lambda found: f"\\u{ord(found.group()):04x}", text)
 
 
-def _written(found: re.Match[str]) -> str:
+def _escape(found: re.Match[str]) -> str:
     return found.group().encode("unicode_escape").decode()
 
 
 class PlainConsole(Console):
-    """On stdout, or on stderr, where what can't be printed is lost and stops nobody.
+    """A console without markup that escapes control characters. Write errors on stderr are ignored.
 
-    Parameters
-    ----------
-    width: columns; None: the terminal's.
+    Args:
+        is_stderr: Whether to write to stderr instead of stdout.
+        width: The width in columns, or None for the terminal's width.
     """
 
     def __init__(self, *, is_stderr: bool, width: int | None) -> None:
-        file: Any = _Remarks(sys.stderr) if is_stderr else None
-        sizes = ("COLUMNS", "LINES")  # which rich would believe, whatever they say
+        file: Any = _BestEffortStream(sys.stderr) if is_stderr else None
+        sizes = ("COLUMNS", "LINES")  # rich would use these without validating them
         environ = {name: text for name, text in os.environ.items() if name not in sizes}
         super().__init__(file=file, width=width, highlight=False, markup=False, emoji=False, _environ=environ)
 
     def render_str(self, text: str, **how: Any) -> Text:
-        """What is shown takes room in its cell, so it is shown before it is measured."""
+        """Escape ``text`` before rich measures it, because escape sequences take up width in a table cell."""
         return super().render_str(shown(text), **how)
 
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
-        """Also what was made a ``Text`` elsewhere."""
+        """Escape control characters in every rendered segment, which covers ``Text`` objects built by callers."""
         for segment in super().render(renderable, options):
             yield segment if segment.control else Segment(shown(segment.text, is_line=False), segment.style)
 
 
-class _Remarks:
-    """A stream whose reader may have gone, or whose disk may be full."""
+class _BestEffortStream:
+    """A stream wrapper that ignores write errors, such as a closed pipe or a full disk."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream

@@ -1,4 +1,4 @@
-"""What a command ends with: one table for all commands, ``docs/OPERATING.md`` explains each row."""
+"""The exit codes that all commands share, and the default advice for each error class."""
 
 from __future__ import annotations
 
@@ -6,38 +6,38 @@ import enum
 
 
 class ExitCode(enum.IntEnum):
-    """Scripts decide by these numbers, so a number keeps its meaning for ever.
+    """Process exit codes. Scripts depend on these numbers, so their meanings never change.
 
-    ``ReplogError.exit_code`` uses the same numbers: an error class belongs to exactly one row.
+    ``ReplogError.exit_code`` uses the same numbers. Each error class maps to exactly one code.
     """
 
     OK = 0
     BUG = 1
-    """A defect of this program, or a violation that the simulator or an audit found."""
+    """A bug in this program, or an invariant violation found by the simulator or an audit."""
     USAGE = 2
-    """The command line, a setting or a file named in them is wrong; nothing was tried."""
+    """The command line, a setting, or a file that they name is invalid. Nothing was attempted."""
     UNREACHABLE = 3
-    """No node, or no quorum, answered in time. What was asked for was definitely not done."""
+    """No node, or no quorum, responded in time. The operation definitely did not take effect."""
     REFUSED = 4
-    """A node or directory said no, and says why. Definitely not done."""
+    """A node or data directory rejected the operation, with a reason. It definitely did not take effect."""
     DAMAGED = 5
-    """Stored data fails its check, or the disk failed."""
+    """Stored data is corrupt, or the disk failed."""
     OUTCOME_UNKNOWN = 6
-    """It may have been done: look before doing it again, unless the message says that the same again does no harm."""
+    """The operation may have taken effect. Check before retrying, unless the message says that a retry is safe."""
     INTERRUPTED = 130
-    """Ctrl-C, as shells number it (128 + SIGINT)."""
+    """The command was interrupted with Ctrl-C (128 + SIGINT, as in shells)."""
     PIPE_CLOSED = 141
-    """Whoever read the output went away (``replog log tail | head``), as shells number it (128 + SIGPIPE)."""
+    """The reader closed the output pipe, as in ``replog log tail | head`` (128 + SIGPIPE, as in shells)."""
 
 
 NEXT_STEPS = {
-    "Unavailable": "replog status says which nodes are up; the command may be sent again as it was.",
-    "Overloaded": "send less at a time, then again; replog status says who is behind.",
+    "Unavailable": "run `replog status` to see which nodes are up; it is safe to retry the command.",
+    "Overloaded": "retry with fewer commands in flight; `replog status` shows which nodes are lagging.",
     "CommandTooLarge": "split the command, or raise command_bytes_max on every node.",
-    "StorageFull": 'make room, as `replog status` says; writes go on then ("the disk is full" in docs/OPERATING.md).',
-    "OutcomeUnknown": "ask whether it was done; sent again it may be done twice, unless it has an id of its own.",
-    "SessionExpired": "ask whether it was done before sending it again; a new session can't tell a repeat.",
-    "MemberRemoved": "nothing is to be done: its directory may be deleted, or its machine join again under a new name.",
-    "StateDiverged": 'keep the data directory as it is and see "a replica diverged" in docs/OPERATING.md.',
+    "StorageFull": "free disk space on the nodes that `replog status` reports as full; writes then resume.",
+    "OutcomeUnknown": "check whether the command was applied; a retry may apply it twice unless it has its own id.",
+    "SessionExpired": "check whether the command was applied before retrying; a new session cannot detect a duplicate.",
+    "MemberRemoved": "no action is needed; delete the node's data directory, or add it again with `replog rejoin`.",
+    "StateDiverged": "keep the data directory unchanged for diagnosis, and check the state machine for nondeterminism.",
 }
-"""What to do about an error whose own text doesn't say it, by the name of its class."""
+"""Default advice by error class name, printed after ``next:`` when the error has no notes of its own."""

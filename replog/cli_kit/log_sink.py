@@ -1,12 +1,11 @@
-"""stderr for a process that must not depend on it: never raises, never waits, and counts what it lost.
+"""A non-blocking replacement for stderr, so that logging can never stall or crash a node.
 
-Whoever reads a log may go away, stop reading, or have a full disk; none of this is a reason for a node to end or to
-wait. So lines are kept in memory, up to a limit, and a thread of their own writes them. What finds no room, and what
-could not be written, is lost and counted; as soon as a line was written again, the next one is followed by one that
-says how many are missing (``log_lines_lost``, also among a node's counters). Where the process can't have a thread,
-whoever speaks writes what nobody has to wait for.
+The log's reader may exit, stop reading or run out of disk space. Lines are therefore queued in a bounded buffer and
+written by a background thread. Lines that do not fit, or whose write fails, are dropped and counted. After a write
+succeeds again, the next line is followed by a ``log_lines_lost`` event with the count, which is also a node counter. If
+the thread cannot be started, the caller writes as much as the descriptor accepts without blocking.
 
-Never: raise; wait, but for a moment when the process ends.
+The sink never raises. It blocks only at process exit, for at most ``EXIT_FLUSH_S``.
 """
 
 from __future__ import annotations
@@ -28,20 +27,20 @@ from replog.process.resources import LOG_LINES_LOST as LOST
 from replog.process.resources import losses
 
 BYTES_MAX: Final = 4 * 2**20
-"""Lines that wait to be written."""
-LEAVE_S: Final = 1.0
-"""So long the end of the process waits for them."""
+"""The default limit on buffered log output."""
+EXIT_FLUSH_S: Final = 1.0
+"""How long the process waits at exit for buffered lines to be written."""
 _PAUSE_S: Final = 0.5
-"""After an error, before the next line is tried: a full disk may have room again."""
+"""The delay after a write error before the next attempt. A full disk may have free space by then."""
 
 
 class LogSink(io.TextIOBase):
-    """Text in, bytes out, in order; safe to call from any thread.
+    """A thread-safe text stream that buffers its input and writes it to a file descriptor in order.
 
-    Parameters
-    ----------
-    descriptor: where lines go; stays its owner's.
-    encoding: of what is written there; what it has no character for is escaped.
+    Args:
+        descriptor: The file descriptor to write to. The sink does not close it.
+        bytes_max: The buffer limit. Writes that would exceed it are dropped.
+        encoding: The output encoding. Characters that it cannot represent are backslash-escaped.
     """
 
     def __init__(self, descriptor: int, *, bytes_max: int = BYTES_MAX, encoding: str = "utf-8") -> None:
@@ -54,14 +53,14 @@ class LogSink(io.TextIOBase):
         self._changed = threading.Condition()
         self._is_ending = False
         self._is_gone = False
-        self._is_well = False
-        self._untold = 0
-        self._is_telling = False
+        self._last_write_succeeded = False
+        self._unreported_count = 0
+        self._is_reporting = False
         self.on_lost: Callable[[int], object] = lambda _count: None
-        """Called with how many lines are missing, when there is somebody to read it; logs it."""
+        """Called with the number of dropped lines once writes succeed again, so that the loss can be logged."""
         self._thread: threading.Thread | None = None
-        """None as long as the process can't have one."""
-        self._find_writer()
+        """The writer thread, or None while the process is unable to start one."""
+        self._ensure_writer()
 
     # --- a text stream ---
 
@@ -82,10 +81,10 @@ class LogSink(io.TextIOBase):
         return self._descriptor
 
     def flush(self) -> None:
-        """Nothing to do: what was said is on its way."""
+        """Do nothing. Buffered text is written in the background."""
 
     def write(self, text: str) -> int:
-        untold = 0
+        unreported_count = 0
         with self._changed:
             data = self._encoder.encode(text)
             if self._is_gone or self._waiting_bytes + len(data) > self._bytes_max:
@@ -94,45 +93,53 @@ class LogSink(io.TextIOBase):
                 self._waiting.append(data)
                 self._waiting_bytes += len(data)
                 self._changed.notify()
-                self._find_writer()
-                if self._untold and self._is_well and not self._is_telling and text.endswith("\n"):
-                    untold, self._untold, self._is_telling = self._untold, 0, True
-        if untold:
+                self._ensure_writer()
+                if (
+                    self._unreported_count
+                    and self._last_write_succeeded
+                    and not self._is_reporting
+                    and text.endswith("\n")
+                ):
+                    unreported_count, self._unreported_count, self._is_reporting = self._unreported_count, 0, True
+        if unreported_count:
             with contextlib.suppress(Exception):
-                self.on_lost(untold)
-            self._is_telling = False
+                self.on_lost(unreported_count)
+            self._is_reporting = False
         return len(text)
 
     def leave(self) -> None:
-        """The process ends: write what waits, as far as that goes quickly."""
+        """Flush the buffer at process exit, waiting at most ``EXIT_FLUSH_S``."""
         with self._changed:
             self._is_ending = True
             self._changed.notify()
-            self._find_writer()
+            self._ensure_writer()
         if self._thread is not None:
-            self._thread.join(LEAVE_S)
+            self._thread.join(EXIT_FLUSH_S)
 
     # --- writing ---
 
     def _lose(self, data: bytes) -> None:
         count = max(1, data.count(b"\n"))
-        self._untold += count
+        self._unreported_count += count
         losses[LOST] += count
 
-    def _find_writer(self) -> None:
-        """A thread, or for want of one this caller."""
+    def _ensure_writer(self) -> None:
+        """Start the writer thread if there is none. If that fails, write from the calling thread without blocking."""
         if self._thread is not None:
             return
         thread = threading.Thread(target=self._write_forever, name="log", daemon=True)
         try:
             thread.start()
         except RuntimeError:
-            self._write_at_once()
+            self._write_without_blocking()
         else:
             self._thread = thread
 
-    def _write_at_once(self) -> None:
-        """What is taken without a wait, which a pipe says of so many bytes only; the rest waits for the next line."""
+    def _write_without_blocking(self) -> None:
+        """Write as much as the descriptor accepts without blocking, and leave the rest for the next call.
+
+        ``select`` guarantees only ``PIPE_BUF`` bytes of space in a pipe, so no single write is larger.
+        """
         with contextlib.suppress(OSError, ValueError):
             while self._waiting and select.select([], [self._descriptor], [], 0)[1]:
                 line = self._waiting.popleft()
@@ -154,7 +161,7 @@ class LogSink(io.TextIOBase):
             error = self._write_all(data)
             with self._changed:
                 self._waiting_bytes -= len(data)
-                self._is_well = not error
+                self._last_write_succeeded = not error
                 self._is_gone = error in (errno.EPIPE, errno.EBADF)
                 if self._is_gone:
                     self._drop_waiting()
@@ -169,7 +176,7 @@ class LogSink(io.TextIOBase):
         self._waiting_bytes = 0
 
     def _write_all(self, data: bytes) -> int:
-        """0, or the number of the error that made the rest of it be lost."""
+        """Write all of ``data`` and return 0. On failure, count the unwritten lines as lost and return the errno."""
         left = memoryview(data)
         while left:
             try:
@@ -185,7 +192,7 @@ class LogSink(io.TextIOBase):
 
 
 def log_through_sink() -> LogSink:
-    """Put a sink in stderr's place for the rest of this process."""
+    """Replace ``sys.stderr`` with a ``LogSink`` for the rest of the process, and return the sink."""
     sink = LogSink(2, encoding=getattr(sys.stderr, "encoding", None) or "utf-8")
     sys.stderr = sink
     atexit.register(sink.leave)
@@ -193,14 +200,14 @@ def log_through_sink() -> LogSink:
 
 
 def open_standard_streams() -> None:
-    """Where a standard stream is closed, open nothing in its place.
+    """Open ``/dev/null`` in place of a closed stdin, stdout or stderr.
 
-    A file that is opened later would get its number, and then what is printed: that file may be the log of a node.
+    Otherwise a file opened later, possibly a node's Paxos log, would get that descriptor and receive printed output.
     """
     for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # the lowest number that is free
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest free descriptor
         if getattr(sys, name) is None:
-            setattr(sys, name, open(number, mode, encoding="utf-8", closefd=False))  # noqa: SIM115 - for good
+            setattr(sys, name, open(number, mode, encoding="utf-8", closefd=False))  # noqa: SIM115 - stays open

@@ -1,8 +1,8 @@
-"""Where log lines go when a command runs. The library only speaks to structlog; what is heard is decided here.
+"""Configure structlog for a command. The library only emits events; this module sets their level, format and
+destination.
 
-Lines go to stderr, so that data on stdout stays clean: pretty on a terminal, one JSON object a line otherwise,
-because whoever reads a file or a pipe is usually a program. Tracebacks come without the values of local variables:
-these hold commands, which are nobody's who reads a log.
+Logs go to stderr, so stdout carries only data. The default format is human-readable on a terminal and JSON lines
+otherwise. Tracebacks omit local variables, which may contain client commands that readers of the log must not see.
 """
 
 from __future__ import annotations
@@ -22,13 +22,12 @@ LogFormat = Literal["auto", "pretty", "json"]
 
 
 def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", **facts: object) -> bool:
-    """Send structlog's events to stderr; returns whether as JSON.
+    """Send structlog events to stderr, and return whether they are formatted as JSON.
 
-    Parameters
-    ----------
-    level: the least severe events to write.
-    log_format: ``auto`` decides by whether stderr is a terminal.
-    facts: keys on every line, like ``node="n1"``.
+    Args:
+        level: The minimum level to log.
+        log_format: ``auto`` selects ``pretty`` if stderr is a terminal and ``json`` otherwise.
+        facts: Fields to add to every line, such as ``node="n1"``.
     """
     import structlog
 
@@ -73,5 +72,5 @@ def _machine() -> list[Processor]:
 
 
 def _as_text(value: object) -> object:
-    """Facts are whatever the library has at hand: ids in hex, everything else as it prints."""
+    """Convert a log field that JSON cannot represent: bytes to hex, and anything else with ``str``."""
     return value.hex() if isinstance(value, bytes) else str(value)

@@ -1,4 +1,4 @@
-"""Options that mean the same on every command, and the small texts they are read from."""
+"""Command-line options that several commands share, and the parsers for their values."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from replog.wire.addresses import check_address
 from .logging_setup import LogFormat, LogLevel
 
 SECONDS_MAX = 1e9
-"""Thirty years: more is a mistake, and beyond some number of them clocks have none."""
+"""The longest accepted duration, about 30 years. A larger value is a mistake and could overflow a timer."""
 
 DEV_ENDPOINTS = ("127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103")
-"""Where ``replog dev`` puts its replicas, so that every command finds them without being told."""
+"""The addresses that ``replog dev`` uses by default. They are also the default of ``--endpoints``."""
 
 
 def parse_endpoints(text: str) -> tuple[str, ...]:
-    """Split ``host:port,host:port``.
+    """Parse a list such as ``host:port,host:port``, dropping duplicates.
 
-    Raises ``ValueError`` naming the part that is no address.
+    Raises:
+        ValueError: The list is empty, or an entry is not a valid address.
     """
     endpoints = tuple(part.strip() for part in text.split(",") if part.strip())
     if not endpoints:
@@ -34,42 +35,45 @@ def parse_endpoints(text: str) -> tuple[str, ...]:
 
 
 def parse_range(text: str) -> range:
-    """Read ``A:B`` (A included, B excluded), or a single number.
+    """Parse ``A:B`` (A included, B excluded) or a single number as a range.
 
-    Raises ``ValueError`` if it is neither or empty.
+    Raises:
+        ValueError: The text is malformed, or the range is empty or starts below 0.
     """
     first, colon, last = text.partition(":")
     try:
         begin = parse_whole(first)
         numbers = range(begin, parse_whole(last)) if colon else range(begin, begin + 1)
     except ValueError:
-        raise ValueError(f"{text!r} is no range; write A:B (A included, B excluded), like 0:2000.") from None
+        raise ValueError(f"{text!r} is not a range; write A:B (A included, B excluded), like 0:2000.") from None
     if not numbers or numbers.start < 0:
         raise ValueError(f"{text!r} is empty or below 0; write A:B with 0 <= A < B, like 0:2000.")
     return numbers
 
 
 def parse_whole(text: str) -> int:
-    """Read a whole number.
+    """Parse a decimal integer of up to 18 digits.
 
-    Raises ``ValueError`` for everything else: 1.5 is not 2.
+    Raises:
+        ValueError: The text is anything else. A fraction such as 1.5 is rejected, not rounded.
     """
     if not re.fullmatch(r"[+-]?[0-9]{1,18}", text):
-        raise ValueError(f"{text!r} is no whole number.")
+        raise ValueError(f"{text!r} is not a whole number.")
     return int(text)
 
 
 def parse_seconds(text: str) -> float:
-    """Read seconds above 0, and not for ever.
+    """Parse a duration in seconds.
 
-    Raises ``ValueError`` for everything else.
+    Raises:
+        ValueError: The text is not a number above 0 and at most ``SECONDS_MAX``.
     """
     try:
         seconds = float(text) if text.isascii() and "_" not in text else math.nan
     except ValueError:
         seconds = math.nan
     if not 0 < seconds <= SECONDS_MAX:
-        raise ValueError(f"{text!r} is no time; write seconds above 0, like 2.5.")
+        raise ValueError(f"{text!r} is not a valid duration; write seconds above 0, like 2.5.")
     return seconds
 
 
@@ -81,8 +85,8 @@ def _endpoints(_type: Any, tokens: Sequence[Any]) -> tuple[str, ...]:
     return parse_endpoints(",".join(token.value for token in tokens))
 
 
-def _whole(_type: Any, text: str, *, delimiter: str | None = None) -> list[str]:
-    """A variable's text as one word: it is split like the option's own."""
+def _unsplit(_type: Any, text: str, *, delimiter: str | None = None) -> list[str]:
+    """Return an environment variable's value as one token, so that it is parsed exactly like the option's value."""
     return [text]
 
 
@@ -102,15 +106,15 @@ Endpoints = Annotated[
         n_tokens=1,
         negative=(),
         env_var="REPLOG_ENDPOINTS",
-        env_var_split=_whole,
+        env_var_split=_unsplit,
         metavar="HOST:PORT,...",
         show_default=lambda value: ",".join(value),
-        help="Where nodes answer; one is enough to find the others, all are better.",
+        help="Addresses of the cluster's nodes. One reachable node is enough; list all to tolerate failures.",
     ),
 ]
 
 WholeNumber = Annotated[int, Parameter(converter=_whole_number, n_tokens=1, accepts_keys=False)]
-"""What an option that counts takes; left to itself, the command line's parser would round."""
+"""The type of an integer option. It rejects fractions, which the default parser of cyclopts would round."""
 
 Range = Annotated[range, Parameter(converter=_range, n_tokens=1, accepts_keys=False, metavar="A:B")]
 
@@ -127,7 +131,7 @@ LogLevelOption = Annotated[
     Parameter(
         name="--log-level",
         env_var="REPLOG_LOG_LEVEL",
-        help="Least severe log lines to write, on stderr.",
+        help="Minimum level of the log lines written to stderr.",
     ),
 ]
 
@@ -136,6 +140,6 @@ LogFormatOption = Annotated[
     Parameter(
         name="--log-format",
         env_var="REPLOG_LOG_FORMAT",
-        help="How log lines look; auto: pretty on a terminal, JSON otherwise.",
+        help="Format of log lines. With auto: pretty on a terminal, JSON otherwise.",
     ),
 ]

@@ -1,9 +1,10 @@
-"""Where output goes and how it looks: data to stdout, notes to stderr, one JSON object for programs.
+"""Print command output: text, tables and JSON to stdout, and notes to stderr.
 
-A string is data: it has no markup, and its control characters are shown. What can't be written on stdout is an error
-of a file called "stdout"; where something was done before, only a remark (``done``). Remarks may get lost.
+Strings are printed literally, without markup and with control characters escaped. A failed write to stdout raises an
+``OSError`` whose filename is "stdout". Inside ``reporting_result`` it prints a note instead, because the operation has
+already taken effect. Failed writes to stderr are ignored.
 
-Rich is imported when the first line is printed, not before: a command that prints plain JSON starts faster without.
+Most of rich is imported on first use, so that a command that prints only JSON starts faster.
 """
 
 from __future__ import annotations
@@ -29,35 +30,37 @@ if TYPE_CHECKING:
 
 STDOUT = "stdout"
 PIPE_WIDTH = 200
-"""Columns when nobody watches: a table that goes into ``grep`` or a file must not be folded at 80."""
+"""The output width when the stream is not a terminal, so that tables sent to ``grep`` or a file do not wrap at 80."""
 SIZES = range(20, 10_000)
-"""What COLUMNS and LINES may say."""
+"""The accepted values of the COLUMNS and LINES environment variables."""
 FOLDED_CHARS_MIN = 20
-"""A column that gives way on a narrow terminal keeps so much."""
+"""The minimum width of a table column that wraps on a narrow terminal."""
 _GAP = 2
 _PADDING = re.compile(r"(?: |\x1b\[[0-9;]*m)+$")
-"""Blanks at a line's end, with the styles among them: beyond a terminal's edge they would be a line of their own."""
+"""Matches trailing spaces and the style codes among them. Padding past the terminal's edge would print a blank line."""
 
 
 def ready_streams() -> None:
-    """Let stdin, stdout and stderr be there, and take every character whatever their encoding is."""
+    """Ensure that the standard streams are open, and that stdout and stderr block and escape unencodable characters."""
     open_standard_streams()
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
             if not _is_blocking(stream):
-                writer = io.BufferedWriter(_Waiting(stream.fileno(), "w", closefd=False))
+                writer = io.BufferedWriter(_BlockingFile(stream.fileno(), "w", closefd=False))
                 buffering = stream.line_buffering
                 setattr(sys, name, io.TextIOWrapper(writer, stream.encoding, stream.errors, line_buffering=buffering))
-    for name in ("COLUMNS", "LINES"):  # whoever prints help believes them
+    for name in ("COLUMNS", "LINES"):  # the help renderer uses these without validating them
         if not _is_size(os.environ.get(name, "80")):
             del os.environ[name]
 
 
-class _Waiting(io.FileIO):
-    """Waits until its reader takes more. Some programs leave a stream to their children so that writing to it won't
-    wait, and Python then loses what finds no room."""
+class _BlockingFile(io.FileIO):
+    """A file whose ``write`` blocks even if the descriptor is non-blocking.
+
+    Some parent processes pass on a non-blocking stdout, and Python then drops output that does not fit in the pipe.
+    """
 
     def write(self, data: Any, /) -> int:
         while (count := super().write(data)) is None:
@@ -66,7 +69,7 @@ class _Waiting(io.FileIO):
 
 
 def _is_blocking(stream: TextIO) -> bool:
-    with suppress(OSError, ValueError):  # it may be no file
+    with suppress(OSError, ValueError):  # the stream may have no descriptor
         return os.get_blocking(stream.fileno())
     return True
 
@@ -76,12 +79,12 @@ def _is_size(text: str) -> bool:
 
 
 def stdout_console() -> Console:
-    """A console for data. NO_COLOR and COLUMNS are respected; a pipe gets unfolded, uncoloured lines."""
+    """Return a console for stdout. It respects NO_COLOR and COLUMNS, and writes wide, uncoloured lines to a pipe."""
     return _console(is_stderr=False)
 
 
 def stderr_console() -> Console:
-    """A console for everything a program that reads stdout must not see."""
+    """Return a console for stderr, for notes and progress that must stay out of the data on stdout."""
     return _console(is_stderr=True)
 
 
@@ -96,50 +99,56 @@ def _console(*, is_stderr: bool) -> Console:
 
 @contextmanager
 def to_stdout() -> Iterator[None]:
-    """What is printed inside is written when the block ends, or an ``OSError`` of the file "stdout" says why not."""
+    """Flush stdout at the end of the block, and re-raise write errors as an ``OSError`` with the filename "stdout"."""
     try:
         yield
         sys.stdout.flush()
     except OSError as error:
-        leave(sys.stdout)
+        discard_output(sys.stdout)
         raise OSError(error.errno, error.strerror, STDOUT) from None
 
 
-def leave(stream: TextIO) -> None:
-    """Point it elsewhere, or the interpreter's own flush at exit would complain again, with a code of its own."""
+def discard_output(stream: TextIO) -> None:
+    """Redirect ``stream`` to ``/dev/null``, so that Python's flush at exit cannot fail and change the exit code."""
     with suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def leave_what_is_full() -> None:
-    """What is still to be written is written, or lost; the exit code is that of the command."""
+def flush_or_discard() -> None:
+    """Flush stdout and stderr, discarding output that cannot be written, so that the command keeps its exit code."""
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
         except (OSError, ValueError):
-            leave(stream)
+            discard_output(stream)
 
 
 @contextmanager
 def done(what: str = "it was done") -> Iterator[None]:
-    """Around the telling of what came of it: that it can't be told does not undo it, and is a remark."""
+    """Wrap the code that prints the result of an operation that has already taken effect.
+
+    If the write to stdout fails, a note goes to stderr and the command still succeeds.
+
+    Args:
+        what: The start of that note, stating what took effect.
+    """
     try:
         yield
     except OSError as error:
         if error.filename != STDOUT:
             raise
-        note(f"{what}, but stdout takes no answer: {error.strerror}")
+        note(f"{what}, but the result could not be written to stdout: {error.strerror}")
 
 
 def print_text(*parts: RenderableType | tuple[str, str], text: RenderableType | None = None) -> None:
-    """Print data for a person on stdout, without the blanks that pad a table.
+    """Print human-readable output to stdout, without trailing padding.
 
-    Only cells are folded: a sentence may have a command in it that somebody copies.
+    Only table cells wrap. Plain lines do not, because they may contain a command to copy.
 
-    Parameters
-    ----------
-    parts: of one line: a string as it is, or with its style, ``("intact", "bold")``; or one thing of rich's.
-    text: one more part, passed by keyword.
+    Args:
+        parts: The parts of one line, each a string or a ``(text, style)`` pair such as ``("intact", "bold")``.
+            Alternatively, a single rich renderable.
+        text: One more part, passed by keyword.
     """
     parts = parts if text is None else (*parts, text)
     console = stdout_console()
@@ -151,23 +160,22 @@ def print_text(*parts: RenderableType | tuple[str, str], text: RenderableType | 
 
 
 def print_line(text: str) -> None:
-    """Print one line of data on stdout, never folded."""
+    """Print one line to stdout, without wrapping and with control characters escaped."""
     with to_stdout():
         print(shown(text))
 
 
 def note(*parts: RenderableType | tuple[str, str], text: RenderableType | None = None) -> None:
-    """Print a remark on stderr, or nothing where nothing can be printed; never folded: somebody may copy a command.
+    """Print a note to stderr, ignoring write errors. The line does not wrap, because it may contain a command to copy.
 
-    Parameters
-    ----------
-    parts: see ``print_text``.
-    text: one more part, passed by keyword.
+    Args:
+        parts: The parts of the line, as for ``print_text``.
+        text: One more part, passed by keyword.
     """
     parts = parts if text is None else (*parts, text)
     try:
         stderr_console().print(_joined(parts), soft_wrap=True)
-    except (OSError, MemoryError):  # rich can't be loaded: too many files are open, or too little memory is left
+    except (OSError, MemoryError):  # importing rich failed: out of file descriptors or memory
         with suppress(OSError, ValueError, MemoryError):
             print(*(part[0] if isinstance(part, tuple) else part for part in parts), sep="", file=sys.stderr)
 
@@ -188,13 +196,13 @@ def _joined(parts: tuple[RenderableType | tuple[str, str], ...]) -> RenderableTy
 
 
 def new_table(*columns: str, right: Iterable[str] = (), whole: Iterable[str] = (), title: str | None = None) -> Table:
-    """A table in the project's one look: capital headings, two spaces between columns, no frame.
+    """Create a table in the standard style: bold headings, two spaces between columns and no border.
 
-    Parameters
-    ----------
-    columns: headings, in order.
-    right: those of them that hold numbers and are aligned right.
-    whole: those of them that hold names to copy, and are never folded.
+    Args:
+        columns: The headings, in order.
+        right: The headings of right-aligned (numeric) columns.
+        whole: The headings of columns that must not wrap, such as names to copy.
+        title: A title to print above the table.
     """
     from rich.table import Table
 
@@ -209,10 +217,10 @@ def new_table(*columns: str, right: Iterable[str] = (), whole: Iterable[str] = (
 
 
 def print_table(table: Table) -> None:
-    """Print a table on stdout; where a terminal is too narrow for it, its rows run over the edge."""
+    """Print a table to stdout. Rows overflow a terminal that is narrower than the table's minimum width."""
     from rich.cells import cell_len
 
-    least = -_GAP  # none behind the last one
+    least = -_GAP  # no gap after the last column
     for column in table.columns:
         width = _GAP + max(cell_len(shown(str(cell))) for cell in (column.header, *column.cells))
         least += width if column.no_wrap else min(width, FOLDED_CHARS_MIN)
@@ -224,13 +232,12 @@ def print_table(table: Table) -> None:
 def print_json(fields: Mapping[str, Any] | Any, *, schema: int = 1, is_line: bool = False) -> None:
     """Print one JSON object whose first key is ``schema``.
 
-    A reader checks ``schema``: it rises when a key is renamed or changes meaning, not when one is added.
+    Consumers should check ``schema``. It increases when a key is renamed or changes meaning, but not when one is added.
 
-    Parameters
-    ----------
-    fields: a mapping, an attrs instance or a msgspec Struct; values may be nested ones of these.
-    schema: version of this command's object.
-    is_line: on one line, for streams of objects.
+    Args:
+        fields: A mapping, an attrs instance or a msgspec Struct. These types may be nested.
+        schema: The version of this command's output format.
+        is_line: Whether to print the object on one line, for JSON lines output.
     """
     plain = {"schema": schema, **_plain(fields)}
     is_ascii = (sys.stdout.encoding or "").lower().replace("-", "") != "utf8"
@@ -239,16 +246,16 @@ def print_json(fields: Mapping[str, Any] | Any, *, schema: int = 1, is_line: boo
 
 
 def typed(*words: object, **variables: object) -> str:
-    """A command, or the variables that others need, to be copied into a shell: whatever folders are called.
+    """Build a shell-quoted command line that the user can copy. Keyword arguments become ``NAME=value`` words.
 
-    ``typed("replog", "verify", path)``; ``typed("export", REPLOG_TLS=path)``.
+    For example, ``shell_command("replog", "verify", path)`` or ``shell_command("export", REPLOG_TLS=path)``.
     """
     settings = [f"{name}={shlex.quote(str(value))}" for name, value in variables.items()]
     return " ".join([shlex.join(map(str, words)), *settings])
 
 
 def _plain(value: Any) -> Any:
-    """Reduce a value to what JSON has. Bytes become hex, and a tuple with a text of its own (a ballot) that text."""
+    """Convert a value to JSON types. Bytes become hex, and a tuple that defines ``__str__`` (a ballot) a string."""
     match value:
         case tuple() if "__str__" in vars(type(value)):
             return str(value)
@@ -267,7 +274,7 @@ def _plain(value: Any) -> Any:
 
 
 def _field_names(value: object) -> list[str]:
-    """Public fields of an attrs instance or a msgspec Struct."""
+    """Return the public field names of an attrs instance or a msgspec Struct."""
     import attrs
     import msgspec
 
@@ -276,4 +283,4 @@ def _field_names(value: object) -> list[str]:
         return [field.name for field in attrs.fields(kind) if not field.name.startswith("_")]
     if issubclass(kind, msgspec.Struct):
         return list(kind.__struct_fields__)
-    raise TypeError(f"{type(value).__name__} has no JSON form: make it a mapping, an attrs class or a Struct")
+    raise TypeError(f"cannot convert {type(value).__name__} to JSON; use a mapping, an attrs class or a Struct")

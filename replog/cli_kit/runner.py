@@ -1,8 +1,8 @@
-"""Runs a command and turns whatever comes out of it into an exit code and a sentence.
+"""Run a command and convert its result or exception to an exit code and an error message.
 
-One handler for all commands, so that an error looks the same wherever it comes from: what happened and why on the
-first line, what to do next on the second, both on stderr. A traceback means a defect of the program and nothing
-else; with ``--json`` the error is also one JSON object on stdout, since whoever asked for JSON reads that.
+All commands share this handler, so errors have one format on stderr: an ``error:`` line with the cause, then ``next:``
+lines with advice. A traceback is printed only for a bug in the program. With ``--json``, the error is also printed to
+stdout as a JSON object.
 """
 
 from __future__ import annotations
@@ -26,27 +26,27 @@ from replog.errors import ReplogError, leaves
 from replog.process.resources import lack_of, remedy_of
 
 from .exit_codes import NEXT_STEPS, ExitCode
-from .printing import leave_what_is_full, note, print_json, ready_streams
+from .printing import flush_or_discard, note, print_json, ready_streams
 
 GARBAGE_OBJECTS = 50_000
-"""Python looks for cycles whenever so many more objects live than when it looked last."""
+"""The generation 0 threshold that ``tune_gc`` sets: net object allocations between garbage collections."""
 
-_OUR_MISTAKES = (None, errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK)
-"""What the system says to a call that makes no sense."""
+_BUG_ERRNOS = (None, errno.EBADF, errno.EFAULT, errno.EINVAL, errno.ENOTSOCK)
+"""The errno values that indicate a bug in this program rather than a problem in its environment."""
 
-_UNCHECKED = (
-    "replog checks its own invariants with assert, which python -O and PYTHONOPTIMIZE take out.",
-    "run it without them.",
+_ASSERTIONS_DISABLED = (
+    "replog checks its invariants with assert, which python -O and PYTHONOPTIMIZE disable.",
+    "run it without -O and without PYTHONOPTIMIZE.",
 )
 
-_NO_TEXT = "its bytes are no UTF-8. Type it anew."
+_NOT_UTF8 = "is not valid UTF-8; type it again."
 
-_PASSING = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN}
-"""What is used up now may be there at the next start, so a supervisor must not give up."""
+_TRANSIENT_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN}
+"""The errno values for resource exhaustion that may be over by the next start, so a supervisor should retry."""
 
 
 def new_app(name: str, summary: str, *, version: Callable[[], str] | None = None) -> cyclopts.App:
-    """An application (or, without a version, a group of commands) whose errors are left to ``run``."""
+    """Create a cyclopts application, or a command group if ``version`` is None. It leaves error handling to ``run``."""
     return cyclopts.App(
         name=name,
         help=summary,
@@ -69,14 +69,15 @@ def add_command(
     group: cyclopts.Group | None = None,
     tokens: Sequence[str],
 ) -> None:
-    """Add a command whose module is imported only if the command line names it.
+    """Register a command whose module is imported only if the command line contains its name.
 
-    A command that is not imported is listed with ``summary``; its own help is the whole docstring of its function.
-
-    Parameters
-    ----------
-    target: ``module:function``.
-    tokens: the words of the command line.
+    Args:
+        app: The application or command group to add the command to.
+        target: The command's function as ``module:function``. Its docstring is the command's help.
+        name: The command's name.
+        summary: The text shown in the command list when the module is not imported.
+        group: The section of the command list to show it in.
+        tokens: The command-line arguments.
     """
     groups: dict[str, Any] = {} if group is None else {"group": group}
     if name in tokens:
@@ -87,56 +88,55 @@ def add_command(
 
 
 def settle_in() -> None:
-    """To be called once by a command that serves others for long, when it is ready.
+    """Tune the garbage collector for a long-running server. Call this once, when startup is complete.
 
-    What is there lives as long as the process. A slot of a thousand commands, or a page, makes thousands of objects
-    that all end with it; with Python's usual threshold of 700 a quarter of a busy node's time went into looking for
-    cycles among them, and one answer of a hundred waited for that.
+    It freezes the objects created so far, which live as long as the process, and raises the collection threshold. A
+    large batch or a web page allocates thousands of short-lived objects. At Python's default threshold of 700, a busy
+    node spends a quarter of its time collecting, and one response in a hundred waits for a collection.
     """
     gc.set_threshold(GARBAGE_OBJECTS)
     gc.freeze()
 
 
 def write_no_core_dumps() -> None:
-    """They would hold all that this process knows: the state, keys, secrets of sessions."""
+    """Disable core dumps, which would contain the application state, private keys and session secrets."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, hard))
 
 
 def run(app: Callable[[Sequence[str]], object], tokens: Sequence[str]) -> int:
-    """Run ``app`` on the words of the command line; returns the exit code.
+    """Run ``app`` on the command-line arguments, report any error, and return the exit code.
 
-    Parameters
-    ----------
-    app: a cyclopts application made by ``new_app``; its commands return None or an exit code.
-    tokens: the words after the program's name.
+    Args:
+        app: A cyclopts application from ``new_app``. Its commands return None or an exit code.
+        tokens: The arguments after the program name.
     """
     ready_streams()
     is_json = "--json" in tokens
     try:
         if not __debug__:
-            return _report_error("Usage", *_UNCHECKED, ExitCode.USAGE, is_json=is_json)
+            return _report_error("Usage", *_ASSERTIONS_DISABLED, ExitCode.USAGE, is_json=is_json)
         gc.enable()  # see ``command_start``
-        _hear_interrupts()
+        _restore_sigint_handler()
         code = app(tokens)
         sys.stdout.flush()
         return code if isinstance(code, int) else ExitCode.OK
     except BaseException as error:
-        with _undisturbed():
+        with _ignoring_sigint():
             return _report(error, is_json=is_json)
     finally:
-        leave_what_is_full()
+        flush_or_discard()
 
 
-def _hear_interrupts() -> None:
-    """From here on Ctrl-C is told in a sentence; ``command_start`` has let it end the process without a word."""
+def _restore_sigint_handler() -> None:
+    """Make Ctrl-C raise ``KeyboardInterrupt`` again. During startup, ``command_start`` lets it kill the process."""
     if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @contextmanager
-def _undisturbed() -> Iterator[None]:
-    """Ctrl-C is often struck twice: what ends anyhow says its last word whole."""
+def _ignoring_sigint() -> Iterator[None]:
+    """Ignore SIGINT inside the block, so that a second Ctrl-C cannot cut off the final error message."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -144,34 +144,37 @@ def _undisturbed() -> Iterator[None]:
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, before or signal.SIG_DFL)  # None: what is not Python's can't be set again
+        # None: the previous handler was not installed from Python
+        signal.signal(signal.SIGINT, before or signal.SIG_DFL)
 
 
 def _report_group(group: BaseExceptionGroup[BaseException], *, is_json: bool) -> int:
-    """A nursery wraps what happened in it; a person wants the cause, not the nursery."""
+    """Report the main cause inside a nursery's exception group, or the whole group if it contains a bug."""
     cause = cause_of(group)
     return _report(cause, is_json=is_json) if _is_expected(cause) else _report_defect(group)
 
 
 def cause_of(error: BaseException) -> BaseException:
-    """What decides how a command ends, of all that is wrapped in ``error``: a defect first, then Ctrl-C."""
+    """Return the leaf of ``error`` that determines the exit code: a bug first, then Ctrl-C, then any other error."""
     return min(leaves(error), key=lambda leaf: (_is_expected(leaf), not isinstance(leaf, KeyboardInterrupt)))
 
 
 def _is_expected(error: BaseException) -> bool:
     expected = (ReplogError, cyclopts.CycloptsError, KeyboardInterrupt, BrokenPipeError, SystemExit)
-    return isinstance(error, expected) or is_trouble(error) or _is_no_text(error)
+    return isinstance(error, expected) or is_trouble(error) or _is_invalid_utf8(error)
 
 
-def _is_no_text(error: BaseException) -> TypeGuard[UnicodeEncodeError]:
-    """Whether bytes of the command line, or of a variable, were no text where text was meant: Python keeps them as
-    surrogates, which come from nowhere else. Names of files may be such."""
+def _is_invalid_utf8(error: BaseException) -> TypeGuard[UnicodeEncodeError]:
+    """Return whether ``error`` was caused by invalid UTF-8 in an argument or environment variable.
+
+    Python decodes such bytes to surrogates, which have no other source here. File names may legitimately contain them.
+    """
     return isinstance(error, UnicodeEncodeError) and error.reason == "surrogates not allowed"
 
 
 def is_trouble(error: BaseException) -> bool:
-    """Whether the system said no to something that was right to ask for: the message then needs no traceback."""
-    is_named = isinstance(error, OSError) and (error.filename is not None or error.errno not in _OUR_MISTAKES)
+    """Return whether ``error`` is an OS failure or resource exhaustion rather than a bug, and needs no traceback."""
+    is_named = isinstance(error, OSError) and (error.filename is not None or error.errno not in _BUG_ERRNOS)
     return is_named or lack_of(error) != 0
 
 
@@ -182,7 +185,7 @@ def _report(error: BaseException, *, is_json: bool) -> int:
         case SystemExit():
             return error.code if isinstance(error.code, int) else ExitCode.OK
         case KeyboardInterrupt():
-            _say("interrupted", kind="")
+            _print_error("interrupted", kind="")
             return ExitCode.INTERRUPTED
         case BrokenPipeError():
             return ExitCode.PIPE_CLOSED
@@ -190,18 +193,16 @@ def _report(error: BaseException, *, is_json: bool) -> int:
             return _report_error(type(error).__name__, str(error), next_step(error), error.exit_code, is_json=is_json)
         case cyclopts.CycloptsError():
             return _report_error("Usage", *_usage(error), ExitCode.USAGE, is_json=is_json)
-        case UnicodeEncodeError() if _is_no_text(error):
-            return _report_error(
-                "Usage", f"{error.object[:100]!a} is no text: {_NO_TEXT}", "", ExitCode.USAGE, is_json=is_json
-            )
+        case UnicodeEncodeError() if _is_invalid_utf8(error):
+            return _report_error("Usage", f"{error.object[:100]!a} {_NOT_UTF8}", "", ExitCode.USAGE, is_json=is_json)
         case _ if is_trouble(error):
             return _report_error("SystemTrouble", *trouble_of(error), is_json=is_json)
     return _report_defect(error)
 
 
 def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
-    """What the system said no to, what to do, and what to end with."""
-    code = ExitCode.UNREACHABLE if lack_of(error) in _PASSING else ExitCode.USAGE
+    """Return the message, the advice and the exit code for an OS failure or resource exhaustion."""
+    code = ExitCode.UNREACHABLE if lack_of(error) in _TRANSIENT_ERRNOS else ExitCode.USAGE
     remedy = remedy_of(error)
     step = remedy and f"{remedy}."
     if not isinstance(error, OSError):
@@ -212,13 +213,13 @@ def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
 
 
 def next_step(error: ReplogError) -> str:
-    """What to do: the notes the raiser added, or what is always right for this class of error."""
+    """Return the advice for ``error``: its notes, or else the default advice for its class."""
     notes: list[str] = getattr(error, "__notes__", [])
     return "\n".join(notes) or NEXT_STEPS.get(type(error).__name__, "")
 
 
 def _usage(error: cyclopts.CycloptsError) -> tuple[str, str]:
-    """What is wrong with the command line, and where its words are explained."""
+    """Return the message for a usage error, and the ``--help`` command to suggest."""
     folder, program = os.path.split(sys.argv[0])
     name = f"python -m {os.path.basename(folder)}" if program == "__main__.py" else program or "replog"
     return _usage_text(error), f"{' '.join([name, *(error.command_chain or ())])} --help"
@@ -229,9 +230,9 @@ def _usage_text(error: cyclopts.CycloptsError) -> str:
     behind = words[words.index("--") + 1 :] if "--" in words else []
     match error:
         case cyclopts.UnusedCliTokensError(unused_tokens=[word, *_]):
-            return f"{word!r} is one word too many; put in quotes what belongs together."
+            return f"unexpected argument {word!r}; put quotes around an argument that contains spaces."
         case cyclopts.UnknownOptionError(token=token) if (token.keyword or token.value) in behind:
-            return f"{token.keyword or token.value} stands behind --, where no options are; write it before that."
+            return f"{token.keyword or token.value} comes after --, which ends the options; move it before --."
     error.verbose = False
     return str(error).strip()
 
@@ -241,11 +242,11 @@ def _report_error(kind: str, text: str, next_step: str, code: int, *, is_json: b
         with suppress(OSError):
             error = {"kind": kind, "message": text, "next": next_step, "exit_code": int(code)}
             print_json({"error": error}, is_line=True)  # it may end a stream of lines
-    _say(text, kind=kind, next_step=next_step)
+    _print_error(text, kind=kind, next_step=next_step)
     return code
 
 
-def _say(text: str, *, kind: str, next_step: str = "") -> None:
+def _print_error(text: str, *, kind: str, next_step: str = "") -> None:
     first, *others = (text or kind).splitlines()
     note(("error:" if kind else "stopped:", "bold red"), f" {first}")
     for line in others:
@@ -257,5 +258,5 @@ def _say(text: str, *, kind: str, next_step: str = "") -> None:
 def _report_defect(error: BaseException) -> int:
     with suppress(OSError, ValueError):
         traceback.print_exception(error)
-    _say("this is a defect of the program, not of what you asked for.", kind="Bug")
+    _print_error("this is a defect of the program, not a mistake in your command.", kind="Bug")
     return ExitCode.BUG

@@ -1,10 +1,11 @@
-"""Signals that end a command in order: from a keyboard, a supervisor, or a terminal that is closed.
+"""Graceful shutdown on SIGINT, SIGTERM and SIGHUP.
 
-A terminal that is closed may send more than one hangup, so only another SIGINT or SIGTERM hurries; and not one that
-comes with the first, since ``timeout`` and others tell a process, and then the group that it is in. Where whoever
-started the command had hangups ignored (``nohup``), they stay so. Where there is no terminal a hangup is somebody's
-word, and by custom it means: read your files again. It ends nothing there: a supervisor that is told to start again
-what has failed would leave it at that. ``command_start`` sees which it is, and has hangups passed over.
+The first signal cancels the command. A later SIGINT or SIGTERM forces the exit, unless it arrives within
+``DEBOUNCE_S``: ``timeout`` and similar tools signal the process and then its whole group. A repeated SIGHUP never
+forces the exit, because a closing terminal may send several. Under ``nohup``, SIGHUP does not stop the command.
+
+Without a terminal, SIGHUP conventionally means "reload". It must not stop the process there, because a supervisor that
+restarts only on failure would leave it down. ``command_start`` detects this case and ignores SIGHUP.
 """
 
 from __future__ import annotations
@@ -23,39 +24,39 @@ if TYPE_CHECKING:
 
 Handler = Callable[[int, FrameType | None], object]
 
-ONE_WISH_S = 0.5
-"""Signals that come this close together say one thing."""
-_HEARD = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
-_waiting: list[trio.CancelScope] = []
-"""Who is to be cancelled by them; nobody in a child that is forked off."""
+DEBOUNCE_S = 0.5
+"""Signals that arrive within this time of the first one count as the same shutdown request."""
+_STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+_scopes: list[trio.CancelScope] = []
+"""The cancel scopes that a stop signal cancels. The list is cleared in a forked child."""
 
 
 _before = threading.local()
-"""What the thread that forks lets in otherwise."""
+"""The forking thread's signal mask, saved so that it can be restored after the fork."""
 
 
-def _hold_signals() -> None:
-    """One that is sent to a child as soon as it is there waits until it has ways of its own."""
-    if _waiting:
-        _before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _HEARD)
+def _block_signals() -> None:
+    """Block the stop signals before a fork, so that the child receives none until it has reset its handlers."""
+    if _scopes:
+        _before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
 
 
-def _let_signals_in() -> None:
-    if _waiting:
+def _unblock_signals() -> None:
+    if _scopes:
         signal.pthread_sigmask(signal.SIG_SETMASK, _before.mask)
 
 
-def _end_by_signals() -> None:
-    """In the child: they do what they do to any process."""
-    if _waiting:
+def _reset_handlers_in_child() -> None:
+    """Restore the default signal handlers in a forked child, then unblock the signals."""
+    if _scopes:
         for number in (signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        _let_signals_in()
-        _waiting.clear()
+        _unblock_signals()
+        _scopes.clear()
 
 
-os.register_at_fork(before=_hold_signals, after_in_parent=_let_signals_in, after_in_child=_end_by_signals)
+os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_reset_handlers_in_child)
 
 
 @contextmanager
@@ -65,13 +66,12 @@ def stopped_by_signals(
     next_one: Handler | None = None,
     on_hangup: Callable[[], None] | None = None,
 ) -> Iterator[None]:
-    """The first of them cancels what is inside, which then has the time that it needs.
+    """Cancel the block on the first stop signal (SIGINT, SIGTERM or SIGHUP). Its cleanup has no time limit.
 
-    Parameters
-    ----------
-    on_stop: told the name of the first.
-    next_one: what the next SIGINT or SIGTERM does; None: what it did before.
-    on_hangup: called by hangups that are not to end anything.
+    Args:
+        on_stop: Called with the name of the first signal.
+        next_one: The handler for a later SIGINT or SIGTERM. None selects the previous handler.
+        on_hangup: Called for a SIGHUP that does not stop the command, as when there is no terminal.
     """
     import trio
 
@@ -83,8 +83,8 @@ def stopped_by_signals(
             on_stop(signal.Signals(number).name)
         scope.cancel()
 
-    def hear(number: int, _frame: FrameType | None) -> None:
-        """Between two bytecodes, so also while a command hangs and the event loop hears nothing."""
+    def on_signal(number: int, _frame: FrameType | None) -> None:
+        """Handle a signal. Python calls this between bytecodes, so it runs even while the event loop is stuck."""
         if number == signal.SIGHUP and on_hangup is not None and not is_hangup_an_end:
             token.run_sync_soon(on_hangup)
             return
@@ -92,26 +92,26 @@ def stopped_by_signals(
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         first_s = time.monotonic()
 
-        def hurry(number: int, _frame: FrameType | None) -> None:
-            if time.monotonic() - first_s >= ONE_WISH_S:
+        def force_exit(number: int, _frame: FrameType | None) -> None:
+            if time.monotonic() - first_s >= DEBOUNCE_S:
                 signal.signal(number, next_one or before[signal.Signals(number)])
                 signal.raise_signal(number)
 
-        for hurrying in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(hurrying, hurry)
+        for forcing in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(forcing, force_exit)
         token.run_sync_soon(stop, number)
 
-    before = {number: signal.getsignal(number) for number in _HEARD}
+    before = {number: signal.getsignal(number) for number in _STOP_SIGNALS}
     is_hangup_an_end = before[signal.SIGHUP] is signal.SIG_DFL
-    for number in _HEARD:
+    for number in _STOP_SIGNALS:
         if number != signal.SIGHUP or is_hangup_an_end or on_hangup is not None:
-            signal.signal(number, hear)
-    _waiting.append(scope)
+            signal.signal(number, on_signal)
+    _scopes.append(scope)
     try:
         with scope:
             yield
     finally:
-        if scope in _waiting:
-            _waiting.remove(scope)
+        if scope in _scopes:
+            _scopes.remove(scope)
         for number, handler in before.items():
             signal.signal(number, handler)

@@ -1,6 +1,6 @@
-"""Settings of a replica, from a file, the environment and the caller.
+"""Load a replica's settings from a TOML file, environment variables and the caller's overrides.
 
-Never: hide a key or a cause.
+Unknown keys are never ignored, and every error names the key and the cause.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which settings there are: the tables of a configuration file, and every key in them."""
+"""List the settings: the tables of the configuration file, their keys and their environment variables."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ TABLES: Final[Mapping[str, type]] = {
     "node": NodeOptions,
     "admin": AdminOptions,
 }
-"""The tables of a configuration file and what each becomes."""
+"""The options class for each table of the configuration file."""
 
 
 def settings() -> Iterator[tuple[str, Any]]:
-    """Key and type of every setting, in the order of the documentation; keys of a table are dotted."""
+    """Yield the key and type of every setting, in documentation order. Keys in a table have the form ``table.key``."""
     for field in attrs.fields(attrs.resolve_types(ReplicaConfig)):
         if field.name not in TABLES:
             yield field.name, field.type
@@ -38,12 +38,12 @@ def settings() -> Iterator[tuple[str, Any]]:
 
 
 def environment_variables() -> dict[str, str]:
-    """Every variable that is read, and the key it sets: ``REPLOG_PAXOS_WINDOW_SLOTS`` sets ``paxos.window_slots``."""
+    """Map each environment variable to its key, such as ``REPLOG_PAXOS_WINDOW_SLOTS`` to ``paxos.window_slots``."""
     return {ENVIRONMENT_PREFIX + key.upper().replace(".", "_"): key for key, _ in settings()}
 
 
 def setting_values(config: ReplicaConfig) -> dict[str, Any]:
-    """Every setting's value by its key, in the order of the documentation."""
+    """Return the value of every setting in ``config`` by key, in documentation order."""
     values: dict[str, Any] = {}
     for key, _ in settings():
         table, dot, name = key.partition(".")

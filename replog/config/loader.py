@@ -1,8 +1,8 @@
-"""Settings of a replica: a TOML file, the environment and flags become one checked value.
+"""Build a validated ``ReplicaConfig`` from a TOML file, environment variables and overrides.
 
-What comes later wins: the file, then ``REPLOG_...`` variables, then what the caller passes. Nothing is guessed: a key
-that is no setting, a value of another type and a value out of range are errors, and the message says where the value
-came from, what its key is called and how to mend it. A setting that is spelt wrong must not be one at its default.
+Overrides take precedence over ``REPLOG_...`` variables, which take precedence over the file. An unknown key, a wrong
+type or an out-of-range value is an error, so a misspelt key cannot silently leave a setting at its default. The message
+names the value's origin, its key and a fix.
 """
 
 from __future__ import annotations
@@ -27,36 +27,34 @@ from .validation import converter, problems
 
 
 def load_config(path: str | Path, overrides: Mapping[str, object] = {}) -> ReplicaConfig:
-    """Read ``path``, then the environment, then ``overrides``; what comes later wins.
+    """Load a replica's configuration from ``path``, the environment and ``overrides``, in increasing precedence.
 
-    Relative paths in the file (``data_dir``, those under ``[tls]``) are relative to the file's folder, others to the
-    working directory.
+    Relative paths in the file (``data_dir`` and those under ``[tls]``) are resolved against the file's directory. Other
+    relative paths are resolved against the working directory.
 
-    Parameters
-    ----------
-    path: a TOML file.
-    overrides: settings by key, ``{"bind": "0.0.0.0:7101", "paxos.heartbeat_interval_s": 0.2}``; one that is None was
-        not given.
+    Args:
+        path: A TOML file.
+        overrides: Settings by key, such as ``{"bind": "0.0.0.0:7101", "paxos.heartbeat_interval_s": 0.2}``. Values that
+            are None are ignored.
 
-    Raises
-    ------
-    TypeError: ``path`` is no path, or ``overrides`` no mapping.
-    ConfigError: the file can't be read, or a setting is unknown, missing or impossible; each problem is a line that
-        names its origin, its key and a fix.
+    Raises:
+        TypeError: ``path`` is not a path, or ``overrides`` is not a mapping.
+        ConfigError: The file cannot be read, or a setting is unknown, missing or invalid. The message has one line per
+            problem, with its origin, its key and a fix.
     """
     return load_with_origins(path, overrides)[0]
 
 
 def setting_origins(path: Path) -> dict[str, str]:
-    """Of every setting that is not at its default: the file or the variable its value comes from."""
+    """Return the origin (the file or an environment variable) of every setting that was set explicitly."""
     return load_with_origins(path)[1]
 
 
 def load_with_origins(path: str | Path, overrides: Mapping[str, object] = {}) -> tuple[ReplicaConfig, dict[str, str]]:
-    """Both at once: a file that is a pipe can be read once."""
+    """Return the configuration and the origins of its settings. The file is read only once, so it may be a pipe."""
     path = path_of(path, "path")
     if not isinstance(overrides, Mapping):
-        raise TypeError(f"overrides is a mapping, like {{'bind': '0.0.0.0:7101'}}, not {overrides!r:.100}")
+        raise TypeError(f"overrides must be a mapping, like {{'bind': '0.0.0.0:7101'}}, not {overrides!r:.100}")
     file = _read_file(path)
     origins = _origins_in(file, str(path))
     _merge(file, _from_environment(os.environ, origins))
@@ -81,24 +79,24 @@ def _read_file(path: Path) -> dict[str, Any]:
     except FileNotFoundError:
         raise ConfigError(f"{path} does not exist; name the configuration file, like --config replica.toml.") from None
     except OSError as error:
-        is_folder = isinstance(error, IsADirectoryError)
-        step = "name the file in it" if is_folder else "check its owner and its permissions"
+        is_directory = isinstance(error, IsADirectoryError)
+        step = "name the file in it" if is_directory else "check its owner and its permissions"
         raise ConfigError(f"{path} can't be read: {error.strerror}; {step}.") from error
     except UnicodeDecodeError:
         raise ConfigError(f"{path} is not UTF-8 text; a configuration file is TOML.") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
-    _place(values, ("data_dir",), path.parent)
+    _resolve_paths(values, ("data_dir",), path.parent)
     if isinstance(values.get("tls"), dict):
-        _place(values["tls"], FOLDER_FILES, path.parent)
+        _resolve_paths(values["tls"], FOLDER_FILES, path.parent)
     return values
 
 
-def _place(values: dict[str, Any], names: Iterable[str], folder: Path) -> None:
-    """Relative paths of a file begin in its folder."""
+def _resolve_paths(values: dict[str, Any], names: Iterable[str], directory: Path) -> None:
+    """Resolve the relative paths stored under ``names`` against the configuration file's directory, in place."""
     for name in names:
         if isinstance(values.get(name), str) and values[name]:
-            values[name] = str(folder / values[name])
+            values[name] = str(directory / values[name])
 
 
 def _text(path: Path) -> str:
@@ -120,7 +118,7 @@ def _from_environment(environment: Mapping[str, str], origins: dict[str, str]) -
 
 
 def _parsed(text: str, kind: Any, variable: str) -> object:
-    """A variable's text as the value it means; text that means none is left for the check to name."""
+    """Parse an environment variable's value. Text that does not parse is returned as is, for validation to report."""
     if kind in (str, Path):
         return text
     if kind == dict[NodeId, str]:
@@ -132,7 +130,7 @@ def _parsed(text: str, kind: Any, variable: str) -> object:
 
 
 def _members(text: str, variable: str) -> dict[str, str]:
-    """``n1=host:port,n2=host:port``; unlike a table of TOML it can have a name twice."""
+    """Parse ``n1=host:port,n2=host:port``. Reject duplicate names, as TOML does in a table."""
     members: dict[str, str] = {}
     for part in text.split(","):
         name, _, address = (side.strip() for side in part.partition("="))
@@ -164,7 +162,7 @@ def _put(values: dict[str, Any], key: str, value: object) -> None:
 
 
 def _merge(values: dict[str, Any], later: Mapping[str, Any]) -> None:
-    """What is no table where one belongs stays, to be named by the check."""
+    """Merge ``later`` into ``values``. A non-table value under a table's key is kept, for validation to report."""
     for key, value in later.items():
         before = values.get(key, {}) if key in TABLES else {}
         if isinstance(before, dict):

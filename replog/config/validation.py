@@ -1,10 +1,8 @@
-"""Makes the settings' classes from what was read, and takes nothing for what it is not.
+"""Convert raw configuration values to the settings classes without type coercion, and describe what is invalid.
 
-Every field is checked by itself, its range too, so that all mistakes of a file are told at once. What is wrong with a
-value is a ``TypeError`` that goes on after the value's key ("must be a whole number, not '3'"); a ``ValueError`` is a
-whole sentence.
-
-What is wrong with a configuration, a line a problem: its origin, its key and a fix.
+Each field's type and range are checked independently, so all errors in a file are reported together. A hook raises
+``TypeError`` with a phrase that follows the key ("must be a whole number, not '3'"), or ``ValueError`` with a complete
+sentence. ``problems`` turns these exceptions into one line each, with the origin, the key and a fix.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ Structure = Callable[[Any, Any], Any]
 
 @functools.cache
 def converter() -> cattrs.Converter:
-    """From plain dictionaries to ``ReplicaConfig``: cattrs alone would read "3" as 3 and 1 as true."""
+    """Return a strict converter for ``ReplicaConfig``. By default, cattrs would accept "3" as 3 and 1 as true."""
     strict = cattrs.Converter(forbid_extra_keys=True)
     strict.register_structure_hook(int, _strictly(int, "a whole number"))
     strict.register_structure_hook(str, _strictly(str, 'text in quotes, like "text"'))
@@ -77,7 +75,7 @@ def _members(value: object, _kind: object) -> dict[NodeId, str]:
         try:
             node = parse_node(str(name))
         except ValueError:
-            raise TypeError(f"has {name!r}, which is no node; nodes are called n1, n2 and so on") from None
+            raise TypeError(f"has the invalid node name {name!r}; nodes are called n1, n2 and so on") from None
         if not isinstance(address, str):
             raise TypeError(f'has {address!r} for {name}; write "host:port"')
         if node in members:
@@ -87,9 +85,9 @@ def _members(value: object, _kind: object) -> dict[NodeId, str]:
 
 
 def _access(value: object, _kind: object) -> dict[str, frozenset[Role]]:
-    """An empty table would look as if nobody may do anything, and mean the usual."""
+    """Validate the ``[access]`` table. An empty table is rejected: it looks like "deny all" but means the defaults."""
     if not isinstance(value, Mapping) or not value:
-        raise TypeError('must be a table that gives somebody a role, like "client/shop-*" = ["read", "write"]')
+        raise TypeError('must be a table that grants at least one role, like "client/shop-*" = ["read", "write"]')
     return rules_checked(value)
 
 
@@ -108,7 +106,7 @@ def _table(strict: cattrs.Converter, kind: type) -> Structure:
 
 
 def _in_range(strict: cattrs.Converter, field: attrs.Attribute[Any]) -> Structure:
-    """The field's value, after its validator has seen it."""
+    """Return a structure hook that converts a field's value and then runs the field's validator on it."""
 
     def structure(value: object, kind: Any) -> Any:
         found = strict.structure(value, kind)
@@ -126,7 +124,7 @@ def _in_range(strict: cattrs.Converter, field: attrs.Attribute[Any]) -> Structur
 
 
 def _bound(validator: Any) -> str:
-    """What a number must be, if the validator is a bound or an optional one."""
+    """Describe a validator's lower bound, such as "at least 1". Return "" for any other kind of validator."""
     number = getattr(validator, "validator", validator)
     words = _BOUNDS.get(getattr(number, "compare_op", ""))
     return f"{words} {number.bound}" if words else ""
@@ -140,13 +138,12 @@ _MISSING: Final = {
 
 @attrs.frozen
 class Problem:
-    """One thing that is wrong.
+    """One configuration error.
 
-    Parameters
-    ----------
-    table: whose key it is; empty at the top of the file.
-    key: the setting, or what stands where one belongs.
-    text: a sentence that names the key.
+    Attributes:
+        table: The table that contains the key, or "" for a top-level key.
+        key: The invalid, missing or unknown key.
+        text: A sentence that describes the error and names the key.
     """
 
     table: str
@@ -154,18 +151,17 @@ class Problem:
     text: str
 
     def line(self, origins: Mapping[str, str], file: str) -> str:
-        """The sentence, behind where the value came from: the file, unless ``origins`` knows better."""
+        """Format the error, prefixed with the value's origin from ``origins``, or else with ``file``."""
         origin = origins.get(f"{self.table}.{self.key}" if self.table else self.key, file)
         return f"{origin}: {f'[{self.table}] ' if self.table else ''}{self.text}"
 
 
 def problems(error: BaseException, place: tuple[str, ...] = ()) -> Iterator[Problem]:
-    """Everything that came together in ``error`` while settings were made.
+    """Yield a ``Problem`` for each failure inside a cattrs validation error.
 
-    Parameters
-    ----------
-    error: of cattrs, or of a field inside it.
-    place: the fields that led to it, from the top.
+    Args:
+        error: The cattrs error, or an exception nested in it.
+        place: The field names that lead to ``error``, outermost first.
     """
     if isinstance(error, ClassValidationError):
         noted, others = error.group_exceptions()
@@ -181,7 +177,7 @@ def problems(error: BaseException, place: tuple[str, ...] = ()) -> Iterator[Prob
 
 
 def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
-    """A field's own problem, or one of several fields together, which names one of them first."""
+    """Convert one exception to a ``Problem``. For a check across fields, the key is the message's first word."""
     *tables, key = place if place and place[-1] not in TABLES else (*place, "")
     table = "".join(tables)
     match error:
@@ -199,10 +195,10 @@ def _unknown(name: str, kind: type) -> str:
     names = [field.name for field in attrs.fields(kind)]
     homes = [table for table, other in TABLES.items() if hasattr(attrs.fields(other), name)]
     if homes:
-        return f"{name} is no setting here; it belongs under [{homes[0]}]."
+        return f"{name} is in the wrong place; it belongs under [{homes[0]}]."
     if kind is not ReplicaConfig and hasattr(attrs.fields(ReplicaConfig), name):
-        return f"{name} is no setting here; it belongs at the top of the file, before every [table]."
+        return f"{name} is in the wrong place; it belongs at the top of the file, before every [table]."
     close = difflib.get_close_matches(name, names, n=1)
     if close:
-        return f"{name} is no setting; did you mean {close[0]}?"
-    return f'{name} is no setting; "Settings" in docs/OPERATING.md lists them all.'
+        return f"{name} is not a setting; did you mean {close[0]}?"
+    return f"{name} is not a setting; remove it, and `replog config check` lists the valid ones."

@@ -147,15 +147,18 @@ def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.Monk
     [
         (
             "[paxos]\nhartbeat_interval_s = 1",
-            "[paxos] hartbeat_interval_s is no setting; did you mean heartbeat_interval_s?",
+            "[paxos] hartbeat_interval_s is not a setting; did you mean heartbeat_interval_s?",
         ),
-        ("[paxos]\nflush_interval_s = 1", "[paxos] flush_interval_s is no setting here; it belongs under [node]."),
+        ("[paxos]\nflush_interval_s = 1", "[paxos] flush_interval_s is in the wrong place; it belongs under [node]."),
         (
             "[node]\nbind = 'h:1'",
-            "[node] bind is no setting here; it belongs at the top of the file, before every [table].",
+            "[node] bind is in the wrong place; it belongs at the top of the file, before every [table].",
         ),
-        ("[node]\nxyzzy = 1", '[node] xyzzy is no setting; "Settings" in docs/OPERATING.md lists them all.'),
-        ("[paxso]\nwindow_slots = 1", "paxso is no setting; did you mean paxos?"),
+        (
+            "[node]\nxyzzy = 1",
+            "[node] xyzzy is not a setting; remove it, and `replog config check` lists the valid ones.",
+        ),
+        ("[paxso]\nwindow_slots = 1", "paxso is not a setting; did you mean paxos?"),
         ("[paxos]\nelection_rounds = '3'", "[paxos] election_rounds must be a whole number, not '3'."),
         ("[paxos]\nelection_rounds = 3.5", "[paxos] election_rounds must be a whole number, not 3.5."),
         ("[paxos]\nelection_rounds = true", "[paxos] election_rounds must be a whole number, not True."),
@@ -184,8 +187,11 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
             TOP + "members = 'h:1'\n",
             'members must be a table, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}.',
         ),
-        (TOP + "members = {a = 'h:1'}\n", "members has 'a', which is no node; nodes are called n1, n2 and so on."),
-        (TOP + "members = {n0 = 'h:1'}\n", "members has 'n0', which is no node; nodes are called n1, n2 and so on."),
+        (TOP + "members = {a = 'h:1'}\n", "members has the invalid node name 'a'; nodes are called n1, n2 and so on."),
+        (
+            TOP + "members = {n0 = 'h:1'}\n",
+            "members has the invalid node name 'n0'; nodes are called n1, n2 and so on.",
+        ),
         (TOP + "members = {n1 = 7101}\n", 'members has 7101 for n1; write "host:port".'),
         (
             TOP + "members = {n1 = 'h'}\n",
@@ -206,7 +212,7 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
         ),
         (TOP + "bind = 7101\n" + MEMBERS, 'bind must be text in quotes, like "text", not 7101.'),
         (TOP + "state_machine = 'shop'\n" + MEMBERS, "state_machine: 'shop' is not module:Class, like shop_sm:Shop."),
-        (TOP + "window_slots = 5\n" + MEMBERS, "window_slots is no setting here; it belongs under [paxos]."),
+        (TOP + "window_slots = 5\n" + MEMBERS, "window_slots is in the wrong place; it belongs under [paxos]."),
         (TOP + "paxos = 3\n" + MEMBERS, "[paxos] must be a table with a heading in brackets."),
     ],
 )
@@ -258,8 +264,8 @@ def test_a_mistake_in_a_variable_or_a_flag_is_blamed_on_it(file: Path, monkeypat
     [
         ({"paxos": 3}, "--paxos: [paxos] must be a table"),
         ({"paxos": 3, "paxos.window_slots": 1}, "--paxos: [paxos] must be a table"),
-        ({"bind": "0.0.0.0:7101", "bind.x": 1}, "setting bind.x: bind.x is no setting"),
-        ({1: 2}, "--1: 1 is no setting"),
+        ({"bind": "0.0.0.0:7101", "bind.x": 1}, "setting bind.x: bind.x is not a setting"),
+        ({1: 2}, "--1: 1 is not a setting"),
     ],
 )
 def test_an_override_that_fits_nowhere_is_named(file: Path, overrides: dict[str, object], said: str) -> None:

@@ -1,4 +1,4 @@
-"""``replog cert``: a cluster's own certificate authority, and what it has signed."""
+"""``replog cert``: manage a cluster's private certificate authority (CA) and the certificates that it issues."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from replog.pki.ca_directory import (
     problem_of,
 )
 
-Days = Annotated[WholeNumber, Parameter(name="--days", help="How long it is valid.")]
+Days = Annotated[WholeNumber, Parameter(name="--days", help="Validity period in days.")]
 RENEW_DAYS = 14
 
 
@@ -35,30 +35,27 @@ def ca(
     directory: Path,
     /,
     *,
-    cluster: Annotated[str, Parameter(metavar="NAME")] = "",
+    cluster: Annotated[str, Parameter(metavar="NAME", show_default=False)] = "",
     replace: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     retire: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     days: Days = AUTHORITY_DAYS,
     json: AsJson = False,
 ) -> None:
-    """Make a cluster's certificate authority, or let a new one take its place.
+    """Create a cluster's certificate authority (CA), or rotate it.
 
-    Whoever has the directory can be any node and any client: keep it off the nodes, and keep a copy.
+    Anyone who can read the directory can impersonate any node or client. Keep it off the nodes, and back it up.
 
-    Parameters
-    ----------
-    directory
-        Made if absent, must be empty; readable by its owner only.
-    cluster
-        The name, or the 32 hex digits, that the nodes were formatted with.
-    replace
-        Make a new authority beside the one that there is. Both are believed until --retire.
-    retire
-        Believe the newest authority alone.
+    Example: `replog cert ca certs --cluster prod`
+
+    Args:
+        directory: The CA directory. For a new CA it must be empty or absent, and only its owner gets access.
+        cluster: Create a CA for this cluster: the name or the 32 hex digits that were given to `replog init`.
+        replace: Start a rotation by adding a new CA. Both CAs are trusted until --retire.
+        retire: Finish a rotation by trusting only the newest CA.
     """
     _check_days(days)
     if bool(cluster) + replace + retire != 1:
-        raise ConfigError("say one of --cluster NAME (a new authority), --replace and --retire.")
+        raise ConfigError("give exactly one of --cluster NAME (for a new CA), --replace and --retire.")
     kind = making()
     if cluster:
         authority = kind.found(directory, cluster, days=days)
@@ -71,12 +68,12 @@ def ca(
             step = f"copy {FOLDER_FILES['ca']} to every node and client; then {renewing}"
         else:
             authority.retire()
-            step = f"copy {FOLDER_FILES['ca']} to every node and client: then the old authority speaks for nobody"
+            step = f"copy {FOLDER_FILES['ca']} to every node and client; the old CA is then no longer trusted"
     with done():
         if json:
             print_json({"directory": str(directory), "cluster": authority.cluster})
         else:
-            print_text(f"authority of {authority.cluster} in {directory}")
+            print_text(f"certificate authority of {authority.cluster} in {directory}")
             note(("next:", "bold"), f"  {step}")
 
 
@@ -87,14 +84,13 @@ def node(
     days: Days = HOLDER_DAYS,
     json: AsJson = False,
 ) -> None:
-    """Make certificates for nodes: a folder for each, to be copied to its machine.
+    """Issue node certificates. Each node gets a subdirectory to copy to its host.
 
-    Parameters
-    ----------
-    directory
-        Of the authority.
-    names
-        Nodes, like n1 n2 n3; one that has a certificate gets a new one.
+    Example: `replog cert node certs n1 n2 n3`
+
+    Args:
+        directory: The CA directory.
+        names: The node names. An existing certificate is replaced.
     """
     _issue(directory, [("node", name) for name in names], days, is_json=json)
 
@@ -106,14 +102,13 @@ def client(
     days: Days = HOLDER_DAYS,
     json: AsJson = False,
 ) -> None:
-    """Make certificates for clients: programs, and people who type commands.
+    """Issue client certificates for applications and operators.
 
-    Parameters
-    ----------
-    directory
-        Of the authority.
-    names
-        What the nodes will call them; one that has a certificate gets a new one.
+    Example: `replog cert client certs shop-web alice`
+
+    Args:
+        directory: The CA directory.
+        names: The client identities that the nodes will see. An existing certificate is replaced.
     """
     _issue(directory, [("client", name) for name in names], days, is_json=json)
 
@@ -125,19 +120,18 @@ def renew(
     days: Days = HOLDER_DAYS,
     json: AsJson = False,
 ) -> None:
-    """Make new certificates in the place of those that there are, with new keys.
+    """Reissue existing certificates with new keys.
 
-    Copy the folders to their holders: nodes use them within half a minute, or at once when they get SIGHUP; clients
-    with their next connection.
+    Copy the subdirectories to their hosts afterwards. Nodes reload their certificates within 30 seconds, or immediately
+    on SIGHUP. Clients use theirs from the next connection.
 
-    Parameters
-    ----------
-    directory
-        Of the authority.
-    names
-        Whose; everybody's if left out.
+    Example: `replog cert renew certs n1`
+
+    Args:
+        directory: The CA directory.
+        names: The nodes or clients to renew. Defaults to all.
     """
-    there = {one.certificate.principal.name: one.certificate.principal.kind for one in _there(directory)}
+    there = {one.certificate.principal.name: one.certificate.principal.kind for one in _load_holders(directory)}
     unknown = [name for name in names if name not in there]
     if unknown:
         others = ", ".join(there) or "none"
@@ -149,61 +143,66 @@ def renew(
 
 
 def list_(directory: Path, /, *, json: AsJson = False) -> None:
-    """Show whom there are certificates for, and until when.
+    """List certificates and the days until they expire.
 
-    Parameters
-    ----------
-    directory
-        Of an authority, or what it made for one holder.
+    Example: `replog cert list certs`
+
+    Args:
+        directory: The CA directory, or the certificate directory of one node or client.
     """
-    _print(directory, [_Row(one) for one in _there(directory)], is_json=json)
+    _print(directory, [_Row(one) for one in _load_holders(directory)], is_json=json)
 
 
 def check(
     directory: Path,
     /,
     *,
-    days: Annotated[WholeNumber, Parameter(name="--days", help="Fewer days left are a problem.")] = RENEW_DAYS,
-    endpoints: Annotated[Endpoints, Parameter(env_var=())] = (),
+    days: Annotated[
+        WholeNumber, Parameter(name="--days", help="Report certificates that expire in fewer days than this.")
+    ] = RENEW_DAYS,
+    endpoints: Annotated[Endpoints, Parameter(env_var=(), show_default=False)] = (),
     json: AsJson = False,
 ) -> int:
-    """Check certificates, their keys and who may read these; with --endpoints also against a cluster's members.
+    """Check certificates, their private keys and the keys' file permissions.
 
-    Ends with 2 if anything is wrong. Only the option names a cluster, and no variable, so that good certificates pass
-    where nodes are down. The library cryptography is not needed, so it works on every node.
+    With --endpoints, also compare the certificates with the cluster's members. REPLOG_ENDPOINTS is ignored, so that
+    valid certificates pass while the cluster is down. Exits with code 2 if there is a problem. This command does not
+    need the cryptography package, so it works on every node.
 
-    Parameters
-    ----------
-    directory
-        Of an authority, or what it made for one holder.
+    Example: `replog cert check certs --days 30`
+
+    Args:
+        directory: The CA directory, or the certificate directory of one node or client.
     """
-    rows = [_Row(one, problem_of(one.folder)) for one in _there(directory)]
-    rows = [attrs.evolve(row, problem=f"{row.days_left} days left") if row.is_late(days) else row for row in rows]
+    rows = [_Row(one, problem_of(one.folder)) for one in _load_holders(directory)]
+    rows = [
+        attrs.evolve(row, problem=f"{row.days_left} days left") if row.expires_within(days) else row for row in rows
+    ]
     ends = [_days_until(end) for end in authorities_until(directory)]
-    remarks = [f"an authority has {left} days left" for left in ends if left < days]
+    remarks = [f"a CA certificate has {left} days left" for left in ends if left < days]
     if problem := authority_problem(directory):
         remarks.append(problem)
     if endpoints:
-        remarks += _compared(rows, endpoints, is_whole=len(rows) != 1 or rows[0].holder.folder != directory)
+        remarks += _compare_with_members(rows, endpoints, is_whole=len(rows) != 1 or rows[0].holder.folder != directory)
     _print(directory, rows, is_json=json, remarks=remarks)
     return ExitCode.USAGE if remarks or any(row.problem for row in rows) else ExitCode.OK
 
 
-def _there(directory: Path) -> list[Holder]:
-    """At least one. Raises ``ConfigError``."""
+def _load_holders(directory: Path) -> list[Holder]:
+    """Return the certificate holders in ``directory``. Raise ``ConfigError`` if there is none or one is unreadable."""
     try:
         found = holders(directory)
     except ConfigError as error:
-        error.add_note("make it anew (replog cert node, or client, and its name), or remove its folder.")
+        error.add_note("reissue the certificate (`replog cert node` or `replog cert client`), or remove its directory.")
         raise
     if not found:
-        raise ConfigError(f"{directory} has no certificates: name the folder of an authority, or of one holder.")
+        raise ConfigError(f"{directory} has no certificates; give a CA directory, or that of one node or client.")
     return found
 
 
 @attrs.frozen
 class _Row:
-    """One holder, and what is wrong with what he has."""
+    """A row of the certificate table: a node or client, and the problem with its certificate, if any."""
 
     holder: Holder
     problem: str = ""
@@ -212,7 +211,7 @@ class _Row:
     def days_left(self) -> int:
         return _days_until(self.holder.certificate.valid_until)
 
-    def is_late(self, days: int) -> bool:
+    def expires_within(self, days: int) -> bool:
         return not self.problem and self.days_left < days
 
     def fields(self) -> dict[str, Any]:
@@ -244,15 +243,15 @@ def _print(directory: Path, rows: Sequence[_Row], *, is_json: bool, remarks: Seq
         note(("problem:", "bold red"), f" {remark}")
 
 
-def _compared(rows: Sequence[_Row], endpoints: Sequence[str], *, is_whole: bool) -> list[str]:
-    """What does not fit the members, as the log of one that answers has them."""
+def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_whole: bool) -> list[str]:
+    """Fetch the membership from any reachable node, and return the mismatches between it and the certificates."""
     import trio
 
     from replog.client import Members, connect
 
     shown = next((row.holder.folder for row in rows if not row.problem), None)
     if shown is None:
-        return ["no certificate is good enough to ask the cluster with"]
+        return ["there is no valid certificate to connect to the cluster with"]
 
     async def look() -> Members:
         async with connect(endpoints, name="replog cert check", tls=shown) as client:
@@ -261,11 +260,13 @@ def _compared(rows: Sequence[_Row], endpoints: Sequence[str], *, is_whole: bool)
     try:
         members = trio.run(look)
     except ReplogError as error:
-        return [f"the cluster can't be asked: {error}"]
+        return [f"cannot query the cluster: {error}"]
     belong = {*members.voters, *members.learners}
     have = {row.holder.certificate.principal.name for row in rows if row.holder.certificate.principal.kind == "node"}
-    strangers = [f"{name} has a certificate and is no member" for name in sorted(have - belong)]
-    return strangers + [f"{name} is a member and has no certificate here" for name in sorted(belong - have) if is_whole]
+    non_members = [f"{name} has a certificate but is not a member" for name in sorted(have - belong)]
+    return non_members + [
+        f"{name} is a member and has no certificate here" for name in sorted(belong - have) if is_whole
+    ]
 
 
 def _issue(
@@ -278,28 +279,26 @@ def _issue(
 ) -> None:
     _check_days(days)
     if not wanted:
-        raise ConfigError("name somebody to make a certificate for.")
+        raise ConfigError("give at least one name to issue a certificate for.")
     authority = making()(directory)
     made = [(kind, name, authority.issue(kind, name, days=days)) for kind, name in wanted]
     left = _days_until(authority.valid_until)
     with done():
         if left < days:
             step = typed("replog", "cert", "ca", directory, "--replace")
-            note(("warning:", "bold yellow"), f" the authority ends in {left} days, and these with it; next: {step}")
+            note(("warning:", "bold yellow"), f" the CA expires in {left} days, and so do these; next: {step}")
         if is_json:
             print_json({"certificates": [{"name": name, "role": kind, "folder": str(at)} for kind, name, at in made]})
             return
         for kind, name, folder in made:
             print_text(f"{kind} {name}: {folder}")
         if is_renewal:
-            note(
-                ("next:", "bold"), "  copy the folders to their holders; nodes look every 30 s, or when they get SIGHUP"
-            )
+            note(("next:", "bold"), "  copy the directories to their hosts; nodes reload them every 30 s, or on SIGHUP")
         else:
-            _say_how_to_use(made[0][0], made[0][2])
+            _print_usage_hint(made[0][0], made[0][2])
 
 
-def _say_how_to_use(kind: str, folder: Path) -> None:
+def _print_usage_hint(kind: str, folder: Path) -> None:
     if kind == "client":
         note(
             ("next:", "bold"),

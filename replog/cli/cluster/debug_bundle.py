@@ -1,6 +1,6 @@
-"""``replog debug bundle``: what all nodes know of themselves, in one file, for whoever looks for a cause.
+"""``replog debug bundle``: collect diagnostics from all nodes in one file.
 
-Never: gather what commands, answers or the state hold; write over a file.
+The bundle never contains commands, replies or application state, and it never overwrites an existing file.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ def bundle(
     timeout: Timeout = 5.0,
     json: AsJson = False,
 ) -> None:
-    """Gather what all nodes know of themselves in one file: status, settings, events, metrics, the last ten minutes.
+    """Collect diagnostics from all nodes in one file: status, settings, events, metrics and ten minutes of history.
 
-    It holds addresses, paths and counts, and nothing of what commands, answers or the state hold. `zcat FILE` shows it.
+    The file contains addresses, paths and counts, but no commands, replies or application state. Read it with `zcat
+    FILE`.
 
-    Parameters
-    ----------
-    file
-        Must not be there yet; replog-debug-DATE-TIME.json.gz in this folder if left out.
+    Example: `replog debug bundle incident.json.gz`
+
+    Args:
+        file: The file to create, which must not exist. Defaults to replog-debug-DATE-TIME.json.gz.
     """
     import gzip
     import json as json_module
@@ -43,19 +44,19 @@ def bundle(
 
     now = datetime.now(UTC)
     path = file or Path(f"replog-debug-{now:%Y%m%d-%H%M%S}.json.gz")
-    sight, told = trio.run(_gather, endpoints, timeout)
-    silent = [member.node for member in sight.report.members if member.node not in told]
-    whole = {"schema": 1, "at": now.isoformat(), "report": _report(sight), "nodes": told}
+    observation, diagnostics = trio.run(_gather, endpoints, timeout)
+    silent = [member.node for member in observation.report.members if member.node not in diagnostics]
+    whole = {"schema": 1, "at": now.isoformat(), "report": _report(observation), "nodes": diagnostics}
     data = gzip.compress(json_module.dumps(whole, indent=1).encode(), mtime=0)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as stream:
             stream.write(data)
     except OSError as error:
-        path.unlink()  # a half one would be in the way of the next
+        path.unlink()  # a partial file would make a retry fail
         raise OSError(error.errno, error.strerror, str(path)) from None
     if json:
-        print_json({"file": str(path), "bytes": len(data), "nodes": sorted(told), "silent": silent})
+        print_json({"file": str(path), "bytes": len(data), "nodes": sorted(diagnostics), "silent": silent})
         return
     print_line(str(path))
     if silent:
@@ -63,16 +64,16 @@ def bundle(
 
 
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:
-    """Raises ``Unavailable`` if nobody answers."""
+    """Return the cluster's status and each reachable node's diagnostics. Raise ``Unavailable`` if none responds."""
     from replog.cli.support.slow_slots_view import answered
     from replog.client.admin.status_poll import ask_part, look
 
-    sight = answered(await look(endpoints, timeout_s=timeout_s))
-    addresses = [member.address for member in sight.report.members if member.up]
-    return sight, await ask_part(addresses, "debug", timeout_s=timeout_s)
+    observation = answered(await look(endpoints, timeout_s=timeout_s))
+    addresses = [member.address for member in observation.report.members if member.up]
+    return observation, await ask_part(addresses, "debug", timeout_s=timeout_s)
 
 
-def _report(sight: ClusterObservation) -> dict[str, Any]:
+def _report(observation: ClusterObservation) -> dict[str, Any]:
     from replog.client.admin.status_poll import report_fields
 
-    return report_fields(sight.report)
+    return report_fields(observation.report)

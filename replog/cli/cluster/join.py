@@ -1,7 +1,7 @@
-"""``replog join`` and ``replog rejoin``: a node for a running cluster, from its directory to its vote.
+"""``replog join`` and ``replog rejoin``: add a node to a running cluster, from formatting to promotion.
 
-Every step stands in a directory or in the log before the next begins: the directory's identity, the learner, the voter.
-So whoever was interrupted gives the same command again, and it goes on where it was.
+Each step (the directory's identity, adding the learner, promoting it) is durable on disk or in the log before the next
+one starts. An interrupted command therefore resumes when it is run again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from replog.storage.datadir.layout import Identity
     from replog.wire.status import NodeStatus
 
-GOES_ON = "the same command goes on where this one was."
+RESUME_HINT = "run the same command again to resume."
 
 
 def join(
@@ -35,30 +35,26 @@ def join(
     /,
     *,
     address: Annotated[str, Parameter(metavar="HOST:PORT")],
-    replace: Annotated[str, Parameter(metavar="NODE")] = "",
+    replace: Annotated[str, Parameter(metavar="NODE", show_default=False)] = "",
     learner: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     witness: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = CATCH_UP_S,
     json: AsJson = False,
 ) -> None:
-    """Add a node to a running cluster: format its directory, wait until it has caught up, and let it vote.
+    """Add a node to a running cluster: format its data directory, wait until it has caught up, and make it a voter.
 
-    Start the node with `replog serve` when this command says so; it waits for that. Given again after an interruption
-    it goes on where it was.
+    Start the node with `replog serve` when prompted; this command waits for it. If interrupted, run the same command
+    again to resume.
 
-    Parameters
-    ----------
-    directory
-        Made if absent, readable by its owner only.
-    address
-        Where the others and clients will reach it.
-    replace
-        It takes the place of this node, in one step: one that is dead, or that may go.
-    learner
-        Let it follow without a vote, and don't wait; `replog member promote` lets it vote.
-    witness
-        Let it keep the log and no state: it votes and never leads, and its disk may be small.
+    Example: `replog join data --address 10.0.0.4:7101 --endpoints 10.0.0.1:7101`
+
+    Args:
+        directory: The new node's data directory. It is created if absent, and only its owner gets access.
+        address: The address at which peers and clients will reach the node.
+        replace: Remove this node, which may be down, in the same membership change that promotes the new one.
+        learner: Add the node as a non-voting learner and do not wait. Promote it with `replog member promote`.
+        witness: Add a witness, which stores the log but no state. It votes, never leads, and needs little disk space.
     """
     import trio
 
@@ -68,8 +64,8 @@ def join(
     except ValueError as error:
         raise ConfigError(str(error)) from None
     if learner and replaced:
-        raise ConfigError(f"--learner and --replace {replaced}: without a vote it takes nobody's place; leave one out.")
-    wanted = _Wanted(directory, address, endpoints, timeout, replaced, witness)
+        raise ConfigError(f"--learner and --replace {replaced} cannot be combined; leave one out.")
+    wanted = _JoinRequest(directory, address, endpoints, timeout, replaced, witness)
     with _resumable():
         joined = trio.run(_join, wanted, learner)
     with done():
@@ -80,35 +76,33 @@ def rejoin(
     directory: Path,
     /,
     *,
-    address: Annotated[str, Parameter(metavar="HOST:PORT")] = "",
+    address: Annotated[str, Parameter(metavar="HOST:PORT", show_default=False)] = "",
     learner: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     witness: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = CATCH_UP_S,
     json: AsJson = False,
 ) -> None:
-    """Bring back a node that can't trust its log, under a new name and with the state that it has.
+    """Re-add a node whose log is corrupt or rolled back. It gets a new name and keeps its state.
 
-    For a node that abstains, whose log is damaged, or whose directory is a copy of one that is lost. Stop it first, and
-    start it again when this command says so; it waits for that, and lets the node vote when it has caught up. Given
-    again after an interruption it goes on where it was.
+    Use this for a node that has stopped voting (abstains), whose log is corrupt, or whose directory is a copy of a lost
+    one. Stop the node first, and restart it when prompted. This command waits until it has caught up and then makes it
+    a voter. If interrupted, run the same command again to resume.
 
-    Parameters
-    ----------
-    directory
-        The node's own.
-    address
-        Where the others and clients will reach it, if that is another place than before.
-    learner
-        Let it follow without a vote, and don't wait.
-    witness
-        Let it keep the log and no state, as a witness does that was removed; one that was not stays what it is.
+    Example: `replog rejoin data --endpoints 10.0.0.1:7101`
+
+    Args:
+        directory: The node's data directory.
+        address: The address at which peers and clients will reach the node, if it has changed.
+        learner: Add the node as a non-voting learner and do not wait.
+        witness: Rejoin as a witness (log only, no state). Needed for a witness that was removed; a node that is still a
+            member keeps its role.
     """
     import trio
 
     if address:
         _check_address(address)
-    wanted = _Wanted(directory, address, endpoints, timeout, is_witness=witness)
+    wanted = _JoinRequest(directory, address, endpoints, timeout, is_witness=witness)
     with _resumable(), _needing_a_quorum():
         joined = trio.run(_rejoin, wanted, learner)
     with done():
@@ -124,23 +118,23 @@ def _check_address(address: str) -> None:
 
 @contextmanager
 def _resumable() -> Iterator[None]:
-    """Whoever interrupts it, wherever that struck, hears how to go on."""
+    """Print how to resume if the block is interrupted with Ctrl-C."""
     try:
         yield
     except BaseException as error:
         if isinstance(cause_of(error), KeyboardInterrupt):
-            note(GOES_ON)
+            note(RESUME_HINT)
         raise
 
 
 @contextmanager
 def _needing_a_quorum() -> Iterator[None]:
-    """Who gets no answer hears what else there is: perhaps the others have lost their votes, too."""
+    """Add disaster recovery advice to ``Unavailable``, because the other nodes may have lost their data too."""
     try:
         yield
     except Unavailable as error:
         error.add_note(
-            "it takes a quorum of the other nodes: start them. If their disks are lost or were set back, too, see "
+            "rejoin needs a quorum of the other nodes; start them. If their disks are also lost or rolled back, see "
             "`replog recover survey`."
         )
         raise
@@ -148,22 +142,22 @@ def _needing_a_quorum() -> Iterator[None]:
 
 @contextmanager
 def _undoable(joined: _Joined) -> Iterator[None]:
-    """Whoever gives up hears that the newcomer stays among the members, and how it is taken out again."""
-    left = f"{joined.name} stays a learner; `replog member remove {joined.name}` takes it out again."
+    """If the block fails, tell the operator that the new node remains a learner and how to remove it."""
+    left = f"{joined.name} stays a learner; to undo that, run `replog member remove {joined.name}`."
     try:
         yield
     except BaseException as error:
         if joined.name in joined.members.learners:
             if isinstance(error, ReplogError):
-                error.add_note(f"{GOES_ON}\n{left}")
-            else:  # an interruption, or what is cancelled by it
+                error.add_note(f"{RESUME_HINT}\n{left}")
+            else:  # Ctrl-C, or the cancellation that it causes
                 note(left)
         raise
 
 
 @attrs.frozen
-class _Wanted:
-    """What was asked for."""
+class _JoinRequest:
+    """The options given to ``join`` or ``rejoin``."""
 
     directory: Path
     address: str
@@ -175,7 +169,7 @@ class _Wanted:
 
 @attrs.frozen
 class _Joined:
-    """The newcomer, and who belongs since; ``gone``: who may be stopped and wiped."""
+    """The new node's identity, the resulting membership, and the nodes (``gone``) that may be stopped and wiped."""
 
     identity: Identity
     members: Members
@@ -186,7 +180,7 @@ class _Joined:
         return node_name(NodeId(self.identity.node))
 
 
-async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
+async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
     from replog.client import connect
     from replog.joining import join_directory
     from replog.joining.membership_changes import carry_out, moving
@@ -201,14 +195,18 @@ async def _join(wanted: _Wanted, is_learner: bool) -> _Joined:
         )
         joined = _Joined(*found)
         there = await carry_out(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
-        joined = attrs.evolve(joined, members=there.after)  # given again, the address may be another one
-        if not await _answers(joined, deadline):
-            _say_how_to_start(joined, wanted.directory)
-        return joined if is_learner else await _let_vote(client, joined, wanted, deadline)
+        joined = attrs.evolve(joined, members=there.after)  # a rerun may have changed the address
+        if not await _is_running(joined, deadline):
+            _print_start_instructions(joined, wanted.directory)
+        return joined if is_learner else await _promote(client, joined, wanted, deadline)
 
 
-def _check_replaced(members: Members, wanted: _Wanted) -> None:
-    """Before anything is made: who is gone leaves no place, unless it is this directory's node that has it."""
+def _check_replaced(members: Members, wanted: _JoinRequest) -> None:
+    """Validate ``--replace`` before anything is created.
+
+    A node that is already removed is accepted only if this directory's node is a voter, as when a completed join is
+    rerun.
+    """
     from replog.joining.membership_changes import check_known
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
 
@@ -218,12 +216,12 @@ def _check_replaced(members: Members, wanted: _Wanted) -> None:
     identity = read_identity(wanted.directory) if (wanted.directory / IDENTITY_FILE).is_file() else None
     if identity is None or node_name(identity.node) not in members.voters:
         raise ConfigError(
-            f"{wanted.replaced} is no member any more, so nobody can take its place; without --replace the new node "
-            "votes beside the others."
+            f"cannot replace {wanted.replaced}: it is no longer a member. Leave out --replace to add the new node as "
+            "an additional voter."
         )
 
 
-async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
+async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
     from replog.client import connect
     from replog.client.admin.status_poll import look
     from replog.joining import rejoin_directory
@@ -232,45 +230,48 @@ async def _rejoin(wanted: _Wanted, is_learner: bool) -> _Joined:
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog rejoin") as client:
         members = await ask_members(client, deadline)
-        sight = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
+        observation = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
         status = await client.status(timeout=deadline.left_s)
-        joined = _sound_member(wanted.directory, members, status, sight.statuses.values())
+        joined = _intact_member(wanted.directory, members, status, observation.statuses.values())
         if joined is not None:
-            note(f"{joined.name} can trust its log and keeps its name.")
+            note(f"{joined.name} has an intact log and keeps its name.")
             was = _predecessor(joined)
         else:
-            if _is_encrypted() and not (wanted.directory / REJOIN_FILE).exists():  # else it was said, and has a name
-                _say_certificate(members.next_node)
+            if _is_encrypted() and not (wanted.directory / REJOIN_FILE).exists():  # a rerun has printed this already
+                _print_certificate_hint(members.next_node)
             found = await rejoin_directory(
                 client, wanted.directory, wanted.address, timeout_s=deadline.left_s, is_witness=wanted.is_witness
             )
             joined = _Joined(found.identity, found.members)
             is_learner = is_learner or not found.was_voter
             was = found.was if found.was in found.members.voters else ""
-            note(f"{joined.name} is what {found.was} was, and goes on where that stood.")
-        if not await _answers(joined, deadline):
+            note(f"{found.was} is now {joined.name}, and continues from its existing state.")
+        if not await _is_running(joined, deadline):
             own = f" and {joined.name}'s certificate under [tls]" if _is_encrypted() else ""
             note(f"Start it, with the configuration file that it had{own}; its name is {joined.name}.")
         if is_learner:
             return joined
-        voting = await _let_vote(client, joined, attrs.evolve(wanted, replaced=was), deadline)
-        return attrs.evolve(voting, gone=())  # what it was has left no directory that may be wiped
+        voting = await _promote(client, joined, attrs.evolve(wanted, replaced=was), deadline)
+        return attrs.evolve(voting, gone=())  # the old name's directory is in use again and must not be wiped
 
 
 def _predecessor(joined: _Joined) -> str:
-    """Whose place a learner takes: the voter at its own address, where another node was before, or itself."""
+    """Return the voter that the new learner should replace, which is the one with the same address, or ""."""
     members = joined.members
     address = members.addresses.get(joined.name, "") if joined.name in members.learners else ""
     return next((voter for voter in members.voters if address and members.addresses.get(voter) == address), "")
 
 
-def _sound_member(
+def _intact_member(
     directory: Path, members: Members, status: NodeStatus, others: Collection[NodeStatus]
 ) -> _Joined | None:
-    """The member whose directory this is, if it can trust its log: whoever asks was interrupted before, or errs.
+    """Return the directory's node if it is a member with an intact log, as in a rerun or a needless rejoin; else None.
 
-    One that has less than others heard of it was set back, and one that they don't let in was formatted anew, which
-    nothing in it shows. Raises ``Refused`` if it is left of another cluster: its node would be refused for good.
+    The directory alone cannot show two faults, so the peers' statuses are checked. The disk was rolled back if its log
+    is shorter than a peer has seen. It was reformatted if the peers reject its incarnation.
+
+    Raises:
+        Refused: The directory belongs to another cluster, so its node would never be accepted.
     """
     from replog.client.admin.status_poll import is_let_in
     from replog.joining import check_cluster
@@ -289,8 +290,8 @@ def _sound_member(
     return joined if is_its_own and joined.name in (*members.learners, *members.voters) else None
 
 
-async def _let_vote(client: Client, joined: _Joined, wanted: _Wanted, deadline: Deadline) -> _Joined:
-    """When it has caught up; in the place of another, if that was asked for."""
+async def _promote(client: Client, joined: _Joined, wanted: _JoinRequest, deadline: Deadline) -> _Joined:
+    """Wait until the new node has caught up, then promote it, replacing ``wanted.replaced`` if that is set."""
     from replog.joining.membership_changes import carry_out, promoting, replacing, wait_until_retired
 
     name, replaced = joined.name, wanted.replaced
@@ -305,8 +306,8 @@ async def _let_vote(client: Client, joined: _Joined, wanted: _Wanted, deadline: 
     return attrs.evolve(joined, members=change.after, gone=change.wipeable)
 
 
-async def _answers(joined: _Joined, deadline: Deadline) -> bool:
-    """Whether it runs already."""
+async def _is_running(joined: _Joined, deadline: Deadline) -> bool:
+    """Return whether the new node is already running at its address."""
     from replog.client import ask_status
 
     address = joined.members.addresses.get(joined.name, "")
@@ -318,19 +319,19 @@ async def _answers(joined: _Joined, deadline: Deadline) -> bool:
 
 
 def _is_encrypted() -> bool:
-    """Whether the cluster is spoken to over TLS, so that a node has to prove its name."""
+    """Return whether this command connects with TLS, in which case the new node needs a certificate."""
     from replog.net.tls.credentials import credentials_of
 
     return credentials_of(None) is not None
 
 
-def _say_certificate(name: str) -> None:
-    """Early: the authority's key is on another machine."""
-    note(f"{name} needs a certificate: `replog cert node DIR {name}` where the authority is; copy DIR/{name}.")
+def _print_certificate_hint(name: str) -> None:
+    """Print how to issue the node's certificate. Call this early, because the CA's key is on another host."""
+    note(f"{name} needs a certificate: run `replog cert node DIR {name}` on the CA's host, and copy DIR/{name} here.")
 
 
-def _say_how_to_start(joined: _Joined, directory: Path) -> None:
-    """A file that can be copied; of the settings it lacks only the state machine, which the cluster does not know."""
+def _print_start_instructions(joined: _Joined, directory: Path) -> None:
+    """Print a configuration file for the new node, with a placeholder for the state machine, which is unknown here."""
     from json import dumps
 
     from replog.net.tls.credentials import FOLDER_FILES
@@ -342,18 +343,18 @@ def _say_how_to_start(joined: _Joined, directory: Path) -> None:
     addresses = {name: members.addresses.get(name, "") for name in (*members.voters, joined.name)}
     note(f"{joined.name} belongs to the cluster now, as a {role}. Start it here, in another terminal or as a service:")
     note(("  replog serve --config replica.toml", "bold"))
-    note("with this in replica.toml, beside the settings that the other nodes have:")
+    note("with this in replica.toml, in addition to the settings that the other nodes have:")
     note(f"  data_dir = {dumps(str(directory.resolve()), ensure_ascii=False)}")
     note('  state_machine = "module:Class"   # the one that the others run')
     note("  [members]")
     for name, address in addresses.items():
-        if address and (name == joined.name or address != addresses[joined.name]):  # else it takes that one's place
+        if address and (name == joined.name or address != addresses[joined.name]):  # skip the node being replaced
             note(f"  {name} = {dumps(address)}")
     if _is_encrypted():
         note("  [tls]")
         for key, file in FOLDER_FILES.items():
             note(f'  {key} = "{joined.name}/{file}"')
-        _say_certificate(joined.name)
+        _print_certificate_hint(joined.name)
 
 
 def _print(joined: _Joined, directory: Path, *, is_json: bool) -> None:
@@ -383,4 +384,4 @@ def _print(joined: _Joined, directory: Path, *, is_json: bool) -> None:
     else:
         was = _predecessor(joined)
         step = f"replace {was} {name}" if was else f"promote {name}"
-        note(("next:", "bold"), f"  replog member {step}, when it is to vote")
+        note(("next:", "bold"), f"  replog member {step}, to make it a voter")

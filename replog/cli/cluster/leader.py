@@ -1,4 +1,4 @@
-"""``replog leader transfer``: move leadership to another node and see it arrive."""
+"""``replog leader transfer``: transfer leadership and wait until the new leader is in place."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.02
 ANSWER_S = 1.0
-"""A node that is asked gets this long, also just before the time is over: an answer beats not knowing."""
+"""The minimum timeout of a transfer request, even close to the deadline, to avoid an unknown outcome."""
 
 
 def transfer(
@@ -27,14 +27,14 @@ def transfer(
     timeout: Timeout = 5.0,
     json: AsJson = False,
 ) -> None:
-    """Move leadership to NODE, or to whoever is most up to date, and wait until it leads.
+    """Transfer leadership to NODE, and wait until it leads.
 
-    Nothing is lost and clients find the new leader by themselves.
+    No commands are lost, and clients find the new leader automatically.
 
-    Parameters
-    ----------
-    node
-        Who shall lead, like n2.
+    Example: `replog leader transfer n2`
+
+    Args:
+        node: The voter that should lead. Defaults to the most up-to-date one.
     """
     import trio
 
@@ -71,7 +71,7 @@ def _print_change(old: MemberReport, new: MemberReport, seconds: float, *, is_js
 def _leader(report: ClusterReport) -> MemberReport:
     found = [member for member in report.members if member.up and member.node == report.leader]
     if not found:
-        error = Unavailable(f"nobody leads, so nobody can hand over: {report.summary}.")
+        error = Unavailable(f"cannot transfer leadership, because there is no leader: {report.summary}.")
         for step in report.next_steps:
             error.add_note(step)
         raise error
@@ -83,7 +83,7 @@ def _name(number: int) -> str:
 
 
 def _target_number(report: ClusterReport, target: str | None) -> int:
-    """The node meant, 0 for any. Raises ``ConfigError`` if it is none that could lead."""
+    """Return the id of the target node, or 0 for any node. Raise ``ConfigError`` if the target is not a voter."""
     from replog.cli.node.init import node_option
 
     if target is None:
@@ -91,19 +91,20 @@ def _target_number(report: ClusterReport, target: str | None) -> int:
     number = node_option(target)
     voters = [member.node for member in report.members if member.is_voter]
     if _name(number) not in voters:
-        raise ConfigError(f"{target} is no voter of this cluster; its voters are {', '.join(voters)}.")
+        raise ConfigError(f"{target} is not a voter of this cluster; its voters are {', '.join(voters)}.")
     return number
 
 
-def _is_meant(node: str, old: str, target: str) -> bool:
-    """Whether it is who shall lead: ``target``, or anybody but ``old`` where none is named."""
+def _is_requested_leader(node: str, old: str, target: str) -> bool:
+    """Return whether ``node`` is the requested leader: ``target``, or any node but ``old`` if there is no target."""
     return node == target if target else node not in ("", old)
 
 
 async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, timeout_s: float) -> None:
-    """Ask the leader, or whoever leads by then in its place, unless that is who shall lead. Raises if it is refused.
+    """Send the transfer request to the leader, following redirects. Raise ``Refused`` if the leader rejects it.
 
-    Where nobody is named, leadership is to leave the one that was seen: who leads by then would only hand it back.
+    Return early if a redirect shows that the requested node already leads. Without a target, any new leader counts,
+    because asking it to transfer could hand leadership back to the old one.
     """
     import trio
 
@@ -114,28 +115,30 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
     refused: Refused | None = None
     deadline_s = trio.current_time() + timeout_s
     while trio.current_time() < deadline_s:
-        patience_s = max(deadline_s - trio.current_time(), ANSWER_S)
-        answer = await ask(address, TransferRequest(1, NodeId(target)), TransferAnswer, NotLeader, timeout_s=patience_s)
+        request_timeout_s = max(deadline_s - trio.current_time(), ANSWER_S)
+        answer = await ask(
+            address, TransferRequest(1, NodeId(target)), TransferAnswer, NotLeader, timeout_s=request_timeout_s
+        )
         match answer.reply:
             case TransferAnswer(is_accepted=True):
                 return
             case TransferAnswer(reason=reason, may_pass=may_pass):
-                refused = Refused(f"{name} does not hand over: {reason}.")
+                refused = Refused(f"{name} refused to transfer leadership: {reason}.")
                 if not may_pass:
                     break
             case NotLeader(leader=number, address=hint):
-                if _is_meant(_name(number), leader.node, _name(target)):
+                if _is_requested_leader(_name(number), leader.node, _name(target)):
                     return
                 if hint:
                     name, address = _name(number), hint
             case _:
-                raise OutcomeUnknown.of_request(f"{name} at {address} was asked to hand over: {answer.problem}.")
+                raise OutcomeUnknown.of_request(f"no reply to the transfer from {name} at {address}: {answer.problem}.")
         await trio.sleep(POLL_INTERVAL_S)
-    raise refused or Unavailable(f"leadership moved while it was asked for, and {name} does not lead; try again.")
+    raise refused or Unavailable(f"the leader changed during the request, and {name} does not lead; try again.")
 
 
 async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str, deadline_s: float) -> MemberReport:
-    """Look until one other than ``old`` (or ``target``, if one is meant) leads."""
+    """Poll until ``target`` leads, or any node but ``old`` if there is no target, and return the new leader."""
     import trio
 
     from replog.client.admin.status_poll import survey
@@ -144,10 +147,11 @@ async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str
     seen = report
     while trio.current_time() < deadline_s:
         for member in seen.members:
-            if member.node == seen.leader and _is_meant(member.node, old.node, target):
+            if member.node == seen.leader and _is_requested_leader(member.node, old.node, target):
                 return member
         await trio.sleep(POLL_INTERVAL_S)
         seen = await survey(addresses, timeout_s=max(0.1, deadline_s - trio.current_time()))
     raise OutcomeUnknown.of_request(
-        f"{old.node} was to hand over, but {target or 'another node'} was not seen leading: {seen.summary}."
+        f"{old.node} was asked to transfer leadership, but {target or 'another node'} was not seen leading: "
+        f"{seen.summary}."
     )

@@ -1,7 +1,7 @@
-"""``replog member``: show who belongs to a cluster, and change it while it runs.
+"""``replog member``: list and change the members of a running cluster.
 
-Asking for what is so already is a success: a command that was killed is given again. What is asked for, and what is
-done when two people ask at once, is ``replog.joining.membership_changes``.
+Changes are idempotent, so an interrupted command can be run again. ``replog.joining.membership_changes`` plans each
+change and handles concurrent ones.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ DryRun = Annotated[
         name="--dry-run",
         negative=(),
         show_default=False,
-        help="Change nothing: say whether it would be refused, what the quorum would be, and what survives.",
+        help="Change nothing; show whether the change is allowed, the new quorum and the failures it tolerates.",
     ),
 ]
 IfVersion = Annotated[
     WholeNumber | None,
-    Parameter(name="--if-version", metavar="VERSION", help="Refuse unless the members have this version."),
+    Parameter(name="--if-version", metavar="VERSION", help="Fail unless the membership has this version."),
 ]
 
 CHANGE_S = 30.0
@@ -56,7 +56,10 @@ CHANGE_S = 30.0
 
 
 def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0, json: AsJson = False) -> None:
-    """Show who belongs to the cluster, as its log says it: version, roles, addresses, and who abstains."""
+    """List the cluster's members with their roles, addresses and states, and the membership version.
+
+    Example: `replog member list --endpoints 10.0.0.1:7101`
+    """
     import trio
 
     from replog.client.admin.status_poll import survey
@@ -69,7 +72,7 @@ def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0
             try:
                 members = await client.members(timeout=deadline.left_s)
             except Unavailable:
-                note("nobody leads, so this may be out of date")
+                note("there is no leader, so this may be out of date")
         return members, report
 
     members, report = trio.run(look)
@@ -90,14 +93,15 @@ def add(
     timeout: Timeout = CHANGE_S,
     json: AsJson = False,
 ) -> None:
-    """Let a node follow without a vote: it fetches the state, and `replog member promote` lets it vote.
+    """Add a learner: a member that replicates the log and the state but does not vote.
 
-    Parameters
-    ----------
-    member
-        Where it is reached, and its name; the next one that is free if left out.
-    witness
-        Let it keep the log and no state: it may vote, and never leads.
+    Make it a voter later with `replog member promote`.
+
+    Example: `replog member add n4=10.0.0.4:7101`
+
+    Args:
+        member: The node's address and, optionally, its name. The name defaults to the next unused one.
+        witness: Add a witness, which stores the log but no state. It can vote but never leads.
     """
     _run(
         adding(*_named_address(member), is_witness=witness),
@@ -117,16 +121,16 @@ def promote(
     timeout: Timeout = CATCH_UP_S,
     json: AsJson = False,
 ) -> None:
-    """Let learners vote, all in one step; wait until they have caught up.
+    """Wait until learners have caught up, then promote them all to voters in one membership change.
 
-    Parameters
-    ----------
-    nodes
-        Which ones, like n4.
+    Example: `replog member promote n4 n5`
+
+    Args:
+        nodes: The learners to promote.
     """
     names = tuple(map(_node, nodes))
     if not names:
-        raise ConfigError("who is to vote? Name a learner, like n4; replog member list shows them.")
+        raise ConfigError("name a learner to promote, like n4; `replog member list` shows them.")
     _run(promoting(*names), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json, awaited=names)
 
 
@@ -140,12 +144,12 @@ def remove(
     timeout: Timeout = CHANGE_S,
     json: AsJson = False,
 ) -> None:
-    """Take a node out, for good, and wait until it may be stopped and wiped.
+    """Remove a node permanently, and wait until it is safe to stop and wipe it.
 
-    Parameters
-    ----------
-    node
-        Which one, like n3; its name is never used again.
+    Example: `replog member remove n3`
+
+    Args:
+        node: The node to remove. Its name is never reused.
     """
     _run(removing(_node(node)), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json)
 
@@ -161,14 +165,13 @@ def replace(
     timeout: Timeout = CATCH_UP_S,
     json: AsJson = False,
 ) -> None:
-    """Let a learner vote in the place of a node, in one step; wait until it has caught up.
+    """Wait until a learner has caught up, then replace a node with it in one membership change.
 
-    Parameters
-    ----------
-    node
-        Who goes, for good, like n3; it may be dead.
-    by
-        The learner that takes its place, like n4; `replog join` or `replog member add` made it one.
+    Example: `replog member replace n3 n4`
+
+    Args:
+        node: The node to remove permanently. It may be down.
+        by: The learner to promote, added earlier with `replog join` or `replog member add`.
     """
     new = _node(by)
     _run(replacing(_node(node), new), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json, awaited=(new,))
@@ -183,27 +186,26 @@ def set_address(
     timeout: Timeout = CHANGE_S,
     json: AsJson = False,
 ) -> None:
-    """Say where members are reached from now on, all in one step; nodes and clients go there.
+    """Change the addresses of members in one membership change. Nodes and clients switch to the new addresses.
 
-    Start each there first: with an address where it does not answer nobody would find it.
+    Start each node at its new address first, or it will be unreachable.
 
-    Parameters
-    ----------
-    members
-        Who, and where, like n2=10.0.0.9:7101.
-    unchecked
-        Don't ask whether it answers there: this machine may be the only one that can't reach it.
+    Example: `replog member set-address n2=10.0.0.9:7101`
+
+    Args:
+        members: The nodes and their new addresses.
+        unchecked: Skip checking that each node responds at its new address. Use this if only this host cannot reach it.
     """
     addresses = dict(map(_named_address, members))
     if not addresses:
-        raise ConfigError("who has moved, and where to? Write n2=10.0.0.9:7101.")
+        raise ConfigError("give at least one node and its new address, like n2=10.0.0.9:7101.")
     if "" in addresses:
-        raise ConfigError(f"whose address is {addresses['']}? Write n2={addresses['']}.")
+        raise ConfigError(f"the address {addresses['']} has no node name; write it like n2={addresses['']}.")
     checked = {} if unchecked or dry_run else addresses
     _run(moving(addresses), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json, checked=checked)
 
 
-async def _check_answers(name: str, address: str, deadline: Deadline) -> None:
+async def _check_reachable(name: str, address: str, deadline: Deadline) -> None:
     from replog.client import ask_status
 
     try:
@@ -214,7 +216,7 @@ async def _check_answers(name: str, address: str, deadline: Deadline) -> None:
     if why_not:
         raise Refused(
             f"{name} does not answer at {address}: {why_not} Start it there first, with this address in its own "
-            "configuration; or say --unchecked, if only this machine can't reach it."
+            "configuration; or pass --unchecked, if only this machine can't reach it."
         )
 
 
@@ -226,12 +228,12 @@ def wait(
     timeout: Timeout = CATCH_UP_S,
     json: AsJson = False,
 ) -> None:
-    """Wait until a member has caught up, and say how far it is.
+    """Wait until a member has caught up, and report its progress.
 
-    Parameters
-    ----------
-    node
-        Which one, like n4.
+    Example: `replog member wait n4 --timeout 120`
+
+    Args:
+        node: The member to wait for.
     """
     import trio
 
@@ -243,7 +245,7 @@ def wait(
         deadline = Deadline.in_seconds(timeout)
         report = await survey(endpoints, timeout_s=look_timeout_s(timeout))
         if report.leader and name not in (*report.membership.voters, *report.membership.learners):
-            raise Refused(f"{name} is no member, so there is nothing to wait for; `replog member list` shows who is.")
+            raise Refused(f"{name} is not a member; `replog member list` shows the members.")
         return await wait_until_near(name, endpoints, deadline.left_s)
 
     seen = trio.run(look)
@@ -254,7 +256,7 @@ def wait(
             print_text(f"{name} has caught up, through slot {seen.applied_through:,}")
 
 
-# --- what they share ---
+# --- shared by the commands ---
 
 
 def _client(endpoints: tuple[str, ...]) -> AbstractAsyncContextManager[Client]:
@@ -274,22 +276,22 @@ def _run(
     awaited: tuple[str, ...] = (),
     checked: Mapping[str, str] = {},
 ) -> None:
-    """Ask for the planned change; print what came of it.
+    """Perform the membership change that ``plan`` describes, and print the result.
 
-    The nodes in ``awaited`` must catch up first. The nodes in ``checked`` must answer at the given addresses.
+    The nodes in ``awaited`` must catch up first. The nodes in ``checked`` must respond at the given addresses.
     """
     import trio
 
     if if_version is not None and if_version < 1:
-        raise ConfigError(f"--if-version {if_version} is none; versions count from 1, and replog member list shows it.")
+        raise ConfigError(f"--if-version must be at least 1, not {if_version}; `replog member list` shows the version.")
 
     async def change() -> Change:
         deadline = Deadline.in_seconds(timeout_s)
         for node, address in checked.items():
-            await _check_answers(node, address, deadline)
+            await _check_reachable(node, address, deadline)
         async with _client(endpoints) as client:
             members = await ask_members(client, deadline)
-            for node, address in plan(members).addresses.items():  # what can't be meant is said before any wait
+            for node, address in plan(members).addresses.items():  # reject an invalid change before waiting
                 if node not in members.addresses:
                     await check_vacant(node, address, members, timeout_s=deadline.left_s)
             for newcomer in () if is_dry_run else awaited:
@@ -306,7 +308,7 @@ def _run(
         print_change(changed, is_dry_run=is_dry_run, is_json=is_json)
 
 
-# --- words ---
+# --- parsing and formatting ---
 
 
 def _node(text: str) -> str:
@@ -332,7 +334,7 @@ def _fields(members: Members) -> dict[str, object]:
 
 
 def _seen_fields(report: ClusterReport) -> dict[str, object]:
-    """What the nodes say beside the log; of a member that nobody knows there is nothing."""
+    """Return the ``--json`` fields that come from the nodes' statuses. Members that no node reports are omitted."""
     from replog.cli.support.cluster_view import shown_fields
 
     return {
@@ -343,16 +345,16 @@ def _seen_fields(report: ClusterReport) -> dict[str, object]:
 
 
 def summary(members: Members) -> str:
-    """Who votes, what makes a quorum of them, and how many may be lost."""
+    """Describe the membership in one line: voters, quorum size, tolerated failures, learners and witnesses."""
     voters, learners = ", ".join(members.voters), ", ".join(members.learners)
     survives = f"{members.failures_survived} may be lost" if members.failures_survived else "none may be lost"
-    told = f"voters {voters} (quorum {members.quorum_count}, {survives})"
-    told = f"{told}, learners {learners}" if learners else told
-    return f"{told}, witnesses {', '.join(members.witnesses)}" if members.witnesses else told
+    output = f"voters {voters} (quorum {members.quorum_count}, {survives})"
+    output = f"{output}, learners {learners}" if learners else output
+    return f"{output}, witnesses {', '.join(members.witnesses)}" if members.witnesses else output
 
 
 def role_of(name: str, members: Members) -> str:
-    """What a member is, in a word or two."""
+    """Return a member's role for display: voter, learner or witness."""
     role = "voter" if name in members.voters else "learner"
     if name not in members.witnesses:
         return role
@@ -360,12 +362,12 @@ def role_of(name: str, members: Members) -> str:
 
 
 def advise(members: Members) -> None:
-    """Say what an even number of voters is worth."""
+    """Warn if the number of voters is even, which tolerates no more failures than one voter fewer."""
     count = len(members.voters)
     if count == 2:
-        note("with two voters the loss of either stops writes: let a third one join.")
+        note("with two voters, the loss of either stops writes; add a third.")
     elif count % 2 == 0:
-        note(f"{count} voters survive no more losses than {count - 1}: let another one join, or remove one.")
+        note(f"{count} voters tolerate no more failures than {count - 1}; add or remove one.")
 
 
 def _print_members(members: Members, report: ClusterReport) -> None:
@@ -377,7 +379,7 @@ def _print_members(members: Members, report: ClusterReport) -> None:
     seen = {member.node: member for member in report.members if member.belongs}
     for name in sorted((*members.voters, *members.learners), key=parse_node):
         found = seen.get(name)
-        state, behind = (state_text(found, report), lag_text(found, report)) if found else ("nobody knows it", NOTHING)
+        state, behind = (state_text(found, report), lag_text(found, report)) if found else ("unknown", NOTHING)
         table.add_row(name, role_of(name, members), members.addresses.get(name, "") or NOTHING, state, behind)
     print_table(table)
     if report.membership.removed:
@@ -385,7 +387,7 @@ def _print_members(members: Members, report: ClusterReport) -> None:
 
 
 def print_change(change: Change, *, is_dry_run: bool = False, is_json: bool = False) -> None:
-    """What came of a change, or would come of it."""
+    """Print the membership after a change, or the membership that a dry run would produce."""
     before, after, planned = change.before, change.after, change.planned
     would_be = attrs.evolve(
         after,
@@ -394,8 +396,8 @@ def print_change(change: Change, *, is_dry_run: bool = False, is_json: bool = Fa
         learners=tuple(planned.learners),
     )
     if is_json:
-        told = {"is_dry_run": True, **_fields(would_be)} if is_dry_run else _fields(after)
-        print_json(told | {"version_before": before.version, "gone": list(planned.gone)})
+        output = {"is_dry_run": True, **_fields(would_be)} if is_dry_run else _fields(after)
+        print_json(output | {"version_before": before.version, "gone": list(planned.gone)})
     elif is_dry_run:
         print_text(f"would be version {would_be.version}: {summary(would_be)}")
         print_text(f"nothing was changed, it is version {before.version}: {summary(before)}")

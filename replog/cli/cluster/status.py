@@ -1,4 +1,4 @@
-"""``replog status``: the verdict about a cluster, a row a node, and what to do next."""
+"""``replog status``: show the cluster's health, a row for each node, and advice."""
 
 from __future__ import annotations
 
@@ -24,26 +24,24 @@ def status(
     timeout: Timeout = 2.0,
     json: AsJson = False,
 ) -> int:
-    """Show whether a cluster is healthy, what still works if not, and every node.
+    """Show the health of the cluster and of each node.
 
-    Ends with 0 if the cluster takes writes, with 3 if it does not, and with 1 if its replicas contradict each other and
-    no majority agrees. Never says healthy while a voter is missing.
+    Exits with code 0 if the cluster accepts writes, 3 if it does not, and 1 if the replicas have diverged and no
+    majority agrees. A cluster with a missing voter is never reported as healthy.
 
-    Parameters
-    ----------
-    watch
-        Go on until Ctrl-C.
-    interval
-        How often to ask with --watch.
-    slow
-        Show the slowest commands of the last minutes instead, and where their time went.
+    Example: `replog status --endpoints 10.0.0.1:7101 --watch`
+
+    Args:
+        watch: Refresh until Ctrl-C.
+        interval: Seconds between refreshes with --watch.
+        slow: Show the slowest commands of the last few minutes instead, with a latency breakdown.
     """
     import trio
 
     from replog.client.admin.status_poll import report_fields, survey
 
     if slow and watch:
-        raise ConfigError("--slow and --watch: the slowest commands are shown once; leave one out.")
+        raise ConfigError("--slow and --watch cannot be combined; leave one out.")
     if slow:
         from replog.cli.support.slow_slots_view import show_slow
 
@@ -63,7 +61,7 @@ def status(
 
 
 def exit_code(report: ClusterReport) -> ExitCode:
-    """What a script decides by: whether writes work, and whether what is answered can be trusted."""
+    """Return the exit code for ``report``: 3 if writes are unavailable, 1 if replicas diverged, and otherwise 0."""
     if not report.can_write:
         return ExitCode.UNREACHABLE
     return ExitCode.BUG if report.verdict == "contradicted" else ExitCode.OK
@@ -92,7 +90,7 @@ def _watch(endpoints: tuple[str, ...], *, interval_s: float, timeout_s: float, i
 async def _watch_forever(
     endpoints: tuple[str, ...], interval_s: float, timeout_s: float, is_json: bool, last: list[ClusterReport]
 ) -> None:
-    """Ask, show, wait; ``last`` holds the newest report for the one who interrupts."""
+    """Poll and display the status until interrupted. Store the newest report in ``last``, for the exit code."""
     import trio
     from rich.live import Live
 

@@ -1,4 +1,4 @@
-"""``replog top``: what every node does at the moment, again and again: rates, times, lag."""
+"""``replog top``: a live view of each node's throughput, latency and replication lag."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 def top(
     *, endpoints: Endpoints = DEV_ENDPOINTS, interval: Seconds = 2.0, timeout: Timeout = 1.0, json: AsJson = False
 ) -> None:
-    """Show what every node does, live until Ctrl-C; into a pipe, a table each time.
+    """Show live throughput, latency and lag for each node, until Ctrl-C.
 
-    The times are those of commands at their leader: until half of them, and until 99 of 100 were applied, and on
-    average what of that was waiting, the leader's disk, the missing votes, and the state machine.
-    With --json one object a line.
+    p50 and p99 are command latencies at the leader, until the command is applied. QUEUE, DISK, QUORUM and APPLY split
+    the mean latency into queueing, the leader's log write, waiting for a quorum, and the state machine. To a pipe, each
+    refresh prints a new table. With --json, each prints one object on one line.
 
-    Parameters
-    ----------
-    interval
-        How often to ask; a node tells of its last two seconds.
+    Example: `replog top --interval 5`
+
+    Args:
+        interval: Seconds between refreshes. Each node reports on its last two seconds.
     """
     import trio
 
@@ -40,68 +40,68 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
     from replog.cli_kit.printing import print_json, print_text, stdout_console
     from replog.client.admin.status_poll import look
 
-    console, sight = stdout_console(), None
+    console, observation = stdout_console(), None
     live = Live(console=console, auto_refresh=False) if console.is_terminal and not is_json else None
     if live is not None:
         live.start()
     try:
         while True:
             began_s = trio.current_time()
-            sight = await look(endpoints, timeout_s=timeout_s, earlier=sight)
+            observation = await look(endpoints, timeout_s=timeout_s, earlier=observation)
             if is_json:
-                print_json(fields(sight), is_line=True)
+                print_json(fields(observation), is_line=True)
             elif live is not None:
-                live.update(render(sight, width=console.width), refresh=True)
+                live.update(render(observation, width=console.width), refresh=True)
             else:
-                print_text(render(sight, width=console.width))
+                print_text(render(observation, width=console.width))
             await trio.sleep_until(began_s + interval_s)
     finally:
         if live is not None:
             live.stop()
 
 
-def fields(sight: ClusterObservation) -> dict[str, Any]:
-    """For ``--json``."""
+def fields(observation: ClusterObservation) -> dict[str, Any]:
+    """Return the ``--json`` object for one refresh."""
     import attrs
 
     from replog.cli.support.cluster_view import shown_fields
 
-    report = sight.report
-    answers_ms = _answers_ms(sight)
+    report = observation.report
+    answers_ms = _answers_ms(observation)
     members = {
         member.node: shown_fields(member, report) | {"answers_ms": answers_ms.get(member.node)}
         for member in report.members
     }
-    activity = {name: attrs.asdict(status.activity) for name, status in sight.statuses.items()}
+    activity = {name: attrs.asdict(status.activity) for name, status in observation.statuses.items()}
     verdict = {"verdict": report.verdict, "summary": report.summary, "leader": report.leader}
     return {**verdict, "nodes": activity, "members": members}
 
 
-def _answers_ms(sight: ClusterObservation) -> Mapping[str, float]:
-    """How long each one takes to answer the leader."""
-    leader = sight.statuses.get(sight.report.leader or "")
+def _answers_ms(observation: ClusterObservation) -> Mapping[str, float]:
+    """Return each node's response time as measured by the leader, in milliseconds."""
+    leader = observation.statuses.get(observation.report.leader or "")
     return leader.answers_ms if leader else {}
 
 
-def render(sight: ClusterObservation, *, width: int) -> Group:
-    """The verdict, and a row a node."""
+def render(observation: ClusterObservation, *, width: int) -> Group:
+    """Render the cluster's health line and a table with one row per node."""
     from rich.console import Group
 
     from replog.cli.support.cluster_view import NOTHING, Column, lag_text, member_table, state_text, verdict_line
 
-    answers_ms = _answers_ms(sight)
+    answers_ms = _answers_ms(observation)
 
-    def column(heading: str, form: str, name: str, given_up: int, *, of: str = "", per_s: bool = False) -> Column:
-        """Of what each node has done; where there was nothing (``of``) there is no time to tell."""
+    def column(heading: str, form: str, name: str, drop_order: int, *, of: str = "", per_s: bool = False) -> Column:
+        """Build a column for the activity field ``name``. A cell is a dash if the counter named ``of`` is zero."""
 
         def cell(member: Any, _report: Any) -> str:
-            status = sight.statuses.get(member.node)
+            status = observation.statuses.get(member.node)
             if status is None or not status.activity.seconds or (of and not getattr(status.activity, of)):
                 return NOTHING
             value = getattr(status.activity, name)
             return form.format(value / status.activity.seconds if per_s else value)
 
-        return Column(heading, cell, given_up, is_number=True)
+        return Column(heading, cell, drop_order, is_number=True)
 
     def answers(member: Any, _report: Any) -> str:
         answer_ms = answers_ms.get(member.node)
@@ -126,4 +126,4 @@ def render(sight: ClusterObservation, *, width: int) -> Group:
         column("BUSY", "{:.0%}", "busy", 1),
         Column("STATE", state_text),
     )
-    return Group(verdict_line(sight.report), member_table(sight.report, width=width, columns=columns))
+    return Group(verdict_line(observation.report), member_table(observation.report, width=width, columns=columns))

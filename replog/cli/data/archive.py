@@ -1,4 +1,4 @@
-"""``replog archive``: write a cluster's log down as it grows, so that a backup leads to any later moment."""
+"""``replog archive``: continuously archive a cluster's log for point-in-time recovery."""
 
 from __future__ import annotations
 
@@ -26,28 +26,26 @@ def archive(
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    command: Annotated[str, Parameter(metavar="WORDS")] = "",
+    command: Annotated[str, Parameter(metavar="WORDS", show_default=False)] = "",
     every: Seconds = 60.0,
     begin_anew: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     check: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> int:
-    """Write the log of a running cluster to a folder until Ctrl-C or SIGTERM, from where the folder ends.
+    """Archive a running cluster's log for point-in-time recovery, until Ctrl-C or SIGTERM.
 
-    `replog restore --archive` goes on behind a backup with it. Run it as a service; it ends when something is wrong.
+    Archiving resumes from the last segment in the directory. `replog restore --archive` replays the segments on top of
+    a backup. Run this command as a service; it exits on errors.
 
-    Parameters
-    ----------
-    folder
-        Made if absent; one for each cluster.
-    command
-        Run with each segment's path behind it, or in the place of {}; older ones are then deleted here.
-    every
-        A segment is closed when it is this old: so much may be lost with the cluster. One of 32 MiB is closed at once.
-    begin_anew
-        Go on although something is missing behind the folder's end; take a backup then.
-    check
-        Read every segment that is there, and end: with 5 if the archive is damaged.
+    Example: `replog archive log-archive --every 30`
+
+    Args:
+        folder: The archive directory, created if absent. Use one per cluster.
+        command: A command to run on each closed segment, such as an upload. The segment's path replaces {} or is
+            appended. Older segments are then deleted locally.
+        every: Close a segment at this age, or at 32 MiB. This bounds the data lost if the whole cluster is lost.
+        begin_anew: Continue even if there is a gap after the archive's last slot. Take a new backup afterwards.
+        check: Verify all existing segments and exit, with code 5 if the archive is corrupt.
     """
     import trio
 
@@ -57,21 +55,21 @@ def archive(
         return _check(folder, is_json=json)
 
     options = ArchiveOptions(command=command, segment_s=every, begins_anew=begin_anew)
-    trio.run(_until_told, Archiver(endpoints, folder, options, partial(_tell, is_json=json), note).run)
+    trio.run(_run_until_signal, Archiver(endpoints, folder, options, partial(_print_segment, is_json=json), note).run)
     return ExitCode.OK
 
 
-def _tell(segment: Segment, *, is_json: bool) -> None:
-    """That nobody hears it ends no archive."""
-    with done("the log is written down"):
+def _print_segment(segment: Segment, *, is_json: bool) -> None:
+    """Print a closed segment. A failed write to stdout does not stop the archiver."""
+    with done("the segment was archived"):
         if is_json:
             print_json(_fields(segment), is_line=True)
         else:
             print_line(_line(segment))
 
 
-async def _until_told(work: Callable[[], Awaitable[None]]) -> None:
-    """A signal lets it finish what it has."""
+async def _run_until_signal(work: Callable[[], Awaitable[None]]) -> None:
+    """Run ``work`` until a stop signal cancels it, and let it finish its cleanup."""
     with stopped_by_signals():
         await work()
 
@@ -89,7 +87,7 @@ def _check(folder: Path, *, is_json: bool) -> int:
     except Damaged as error:
         problem = str(error)
     if not (found or problem):
-        raise Refused(f"{folder} has no segments that `replog archive` put there: name the folder of an archive.")
+        raise Refused(f"{folder} has no segments; give a directory that `replog archive` has written to.")
     if is_json:
         print_json({"is_intact": not problem, "problem": problem, "segments": [_fields(segment) for segment in found]})
     else:

@@ -1,4 +1,4 @@
-"""``replog backup``: take a cluster's state out of it, and look after what was taken."""
+"""``replog backup``: create, inspect, verify, install and prune backups of a cluster's state."""
 
 from __future__ import annotations
 
@@ -26,26 +26,25 @@ def create(
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
-    node: Annotated[str, Parameter(metavar="NODE")] = "",
+    node: Annotated[str, Parameter(metavar="NODE", show_default=False)] = "",
     directory: Annotated[Path | None, Parameter(metavar="DIR")] = None,
     unchecked: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> None:
-    """Save the state of a running cluster to a file, with all that was acknowledged before.
+    """Save a running cluster's state to a file. The backup includes every command acknowledged before it started.
 
-    Commands go on meanwhile. The file appears when it is whole, and when a quorum was seen to have the same state.
-    Given again after an interruption it begins anew; nothing half is left.
+    The cluster keeps serving. The file appears only when it is complete and a quorum has confirmed the same state. An
+    interrupted backup leaves no partial file and starts over when run again.
 
-    Parameters
-    ----------
-    target
-        A folder, in which each backup gets a name of its own; made if absent. One like name.backup is a file.
-    node
-        From whom to take it; a learner or a follower if left out.
-    directory
-        Data directory of a running node of this machine: read there, which takes half the work, and none of the node's.
-    unchecked
-        Keep it though no quorum can be asked any more.
+    Example: `replog backup create backups --endpoints 10.0.0.1:7101`
+
+    Args:
+        target: A directory, created if absent, in which each backup gets a unique name; or a file name that ends in
+            .backup.
+        node: The node to read from. Defaults to a learner or a follower.
+        directory: Read directly from the data directory of a running node on this host. This halves the work and puts
+            none of it on the node.
+        unchecked: Keep the backup even if no quorum is available to confirm its state.
     """
     import trio
 
@@ -63,12 +62,14 @@ def create(
 
 
 def inspect(path: Path, /, *, json: AsJson = False) -> int:
-    """Print what a backup is, or every backup of a folder; `verify` says whether they are whole.
+    """Show the metadata of a backup, or list the backups in a directory.
 
-    Parameters
-    ----------
-    path
-        A backup, or the folder of some.
+    To check a backup's contents, use `replog backup verify`.
+
+    Example: `replog backup inspect backups`
+
+    Args:
+        path: A backup file, or a directory of backups.
     """
     from replog.backup import BackupFile
 
@@ -77,11 +78,11 @@ def inspect(path: Path, /, *, json: AsJson = False) -> int:
             _print(path, backup.facts, is_json=json)
         return ExitCode.OK
     found, damaged = [], []
-    for one in (backup.path for backup in _in_folder(path)):
+    for one in (backup.path for backup in _list_backups(path)):
         try:
             with BackupFile(one) as backup:
                 found.append((one, backup.facts))
-        except (Damaged, Refused):  # the others are there all the same
+        except (Damaged, Refused):  # still list the other backups
             damaged.append(one.name)
     if json:
         print_json({"backups": [_fields(one, facts) for one, facts in found], "damaged": damaged})
@@ -97,24 +98,23 @@ def verify(
     path: Path,
     /,
     *,
-    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS")] = "",
+    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     json: AsJson = False,
 ) -> int:
-    """Restore a backup, or the newest of a folder, into a folder that is thrown away; ends with 5 if it is damaged.
+    """Check a backup by restoring it into a temporary directory. Exits with code 5 if it is corrupt.
 
-    It needs as much room as the state where temporary files are (TMPDIR).
+    TMPDIR needs as much free space as the state takes.
 
-    Parameters
-    ----------
-    path
-        A backup, or the folder of some.
-    state_machine
-        Ask this state machine as well whether anything is as it must never be.
+    Example: `replog backup verify backups --state-machine shop_sm:Shop`
+
+    Args:
+        path: A backup file, or a directory of backups, of which the newest is checked.
+        state_machine: Also run this state machine's invariant checks on the restored state.
     """
     from replog.backup.restore import check_backup
 
     if path.is_dir():
-        path = _in_folder(path)[0].path
+        path = _list_backups(path)[0].path
     try:
         with bytes_progress("restoring") as progress:
             facts, violations = check_backup(path, make_machine=machine_maker(state_machine), progress=progress)
@@ -135,23 +135,22 @@ def verify(
 
 
 def install(path: Path, directory: Path, /, *, json: AsJson = False) -> None:
-    """Give a stopped node the state of a backup, in the place of its own.
+    """Replace a stopped node's state with a backup.
 
-    For a node whose state must not be made from the log again: because commands in there come out differently now.
-    Its log stays as it is. Given again after an interruption it begins anew.
+    Use this when the node must not rebuild its state from the log, because old commands would now give different
+    results. The log is not changed. If interrupted, run the same command again to start over.
 
-    Parameters
-    ----------
-    path
-        A backup of the node's own cluster; a new one, so that little of the log is run again.
-    directory
-        The node's data directory.
+    Example: `replog backup install latest.backup data`
+
+    Args:
+        path: A backup of the node's own cluster. Use a recent one, so that little of the log is replayed.
+        directory: The node's data directory.
     """
     from replog.backup.install import install_backup
 
-    with bytes_progress("bringing the state in") as progress:
+    with bytes_progress("installing the state") as progress:
         facts = install_backup(path, directory, progress=progress)
-    with done("the node has the state"):
+    with done("the state was installed"):
         _print(path, facts, is_json=json)
 
 
@@ -163,23 +162,23 @@ def prune(
     dry_run: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> int:
-    """Delete the backups of a folder that nobody needs any more; of each cluster the newest good one always stays.
+    """Delete old backups according to a retention policy. The newest intact backup of each cluster is always kept.
 
-    What stays is read before anything goes for it. Damaged ones are named and left alone; then it ends with 5.
+    The backups to keep are verified before any other is deleted. Corrupt backups are listed and left in place, and the
+    exit code is then 5.
 
-    Parameters
-    ----------
-    folder
-        Where `backup create` put them; other files are left alone.
-    keep
-        Of how many hours, days, weeks, months or years the newest one each stays, like 7d4w12m.
-    dry_run
-        Only say which would go.
+    Example: `replog backup prune backups --keep 7d4w12m --dry-run`
+
+    Args:
+        folder: The directory that `replog backup create` wrote to. Other files in it are ignored.
+        keep: For how many hours, days, weeks, months or years to keep one backup each. 7d4w12m keeps 7 daily, 4 weekly
+            and 12 monthly backups.
+        dry_run: Only list the backups that would be deleted.
     """
     from replog.backup.retention import parse_keep, surplus
 
     kept = parse_keep(keep)
-    backups = _in_folder(folder)
+    backups = _list_backups(folder)
     gone, damaged = surplus(backups, kept)
     if not dry_run:
         for backup in reversed(gone):
@@ -198,13 +197,13 @@ def prune(
     return ExitCode.DAMAGED if damaged else ExitCode.OK
 
 
-def _in_folder(folder: Path) -> list[StoredBackup]:
-    """The newest first. Raises ``Refused`` if there is none."""
+def _list_backups(folder: Path) -> list[StoredBackup]:
+    """Return the backups in a directory, newest first. Raise ``Refused`` if there are none."""
     from replog.backup.retention import shelved
 
     found = shelved(folder)
     if not found:
-        raise Refused(f"{folder} has no backups that `replog backup create` put there; name one itself.")
+        raise Refused(f"{folder} has no backups named by `replog backup create`; give the path of a backup file.")
     return found
 
 
@@ -224,9 +223,9 @@ def _print(path: Path, facts: BackupFacts, *, is_json: bool) -> None:
         ("stands at", f"slot {facts.slot:,}, log time {format_moment(facts.log_time_ms)}"),
         ("made", f"{format_moment(facts.made_at_ms)} from {facts.node}, release {facts.release}"),
         ("members", ", ".join(f"{name} at {address or '?'}" for name, address in facts.members.items())),
-        ("digest", facts.digest + (", that of a quorum" if facts.is_compared else ", not compared with anybody's")),
+        ("digest", facts.digest + (", confirmed by a quorum" if facts.is_compared else ", not compared")),
     ]
     for name, text in lines:
         print_text(f"{name:<12} {text}")
     if not facts.is_compared:
-        note("nobody has seen that a quorum has the same state.")
+        note("no quorum has confirmed the state in this backup.")

@@ -1,4 +1,4 @@
-"""``replog log tail``: the log itself, slot by slot, as it stands or as it grows."""
+"""``replog log tail``: print or follow the committed slots of the log."""
 
 from __future__ import annotations
 
@@ -25,25 +25,23 @@ def tail(
     timeout: Timeout = 2.0,
     json: AsJson = False,
 ) -> None:
-    """Print chosen slots, oldest first: slot, log time, kind, and what the first command looks like.
+    """Print committed slots, oldest first: slot number, log time, kind and a preview of the first command.
 
-    With --json every slot is one object on one line, with its commands whole, in hex.
+    With --json, each slot is one object on one line, with its complete commands in hex.
 
-    Parameters
-    ----------
-    from_slot
-        Where to begin; the last slots if left out.
-    lines
-        How many slots to begin with if --from is left out.
-    follow
-        Go on as slots are chosen, until Ctrl-C.
+    Example: `replog log tail --lines 20 --follow`
+
+    Args:
+        from_slot: The first slot to print. By default, the most recent slots are printed.
+        lines: How many recent slots to print when --from is not given.
+        follow: Keep printing slots as they are committed, until Ctrl-C.
     """
     import trio
 
     if from_slot is not None and from_slot < 1:
-        raise ConfigError(f"--from {from_slot} is no slot; slots count from 1.")
+        raise ConfigError(f"--from must be at least 1, not {from_slot}; slots count from 1.")
     if lines < 0:
-        raise ConfigError(f"--lines {lines} is below 0.")
+        raise ConfigError(f"--lines must be at least 0, not {lines}.")
     trio.run(_tail, endpoints, from_slot, lines, follow, timeout, json)
 
 
@@ -61,7 +59,7 @@ async def _tail(
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None
     first, last = bounds(report, from_slot, lines, acknowledged=acknowledged or 0)
     if acknowledged is None and not is_endless:
-        note("nobody leads, so the newest slots may be missing")
+        note("there is no leader, so the newest slots may be missing")
     if first > last and not is_endless:
         return
     async with connect(endpoints, name="replog log tail") as client, aclosing(client.follow(first)) as log:
@@ -72,16 +70,15 @@ async def _tail(
 
 
 def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowledged: int) -> tuple[int, int]:
-    """First and last slot to print of what is chosen by now; ``acknowledged``: as a leader says (``ask_acknowledged``).
+    """Return the first and last committed slot to print. ``acknowledged`` is the last slot that the leader confirms.
 
-    Raises
-    ------
-    Unavailable: nobody answered.
-    Compacted: ``from_slot`` is in no log any more.
+    Raises:
+        Unavailable: No node responded.
+        Compacted: Every node has compacted ``from_slot``.
     """
     up = [member for member in report.members if member.up]
     if not up:
-        error = Unavailable(f"nobody can be asked for the log: {report.summary}.")
+        error = Unavailable(f"cannot read the log: {report.summary}.")
         for step in report.next_steps:
             error.add_note(step)
         raise error
@@ -90,8 +87,8 @@ def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowle
     if from_slot is None:
         return max(oldest, last - lines + 1), last
     if from_slot < oldest:
-        told = f"slot {from_slot:,} is compacted away on every node; the log begins at slot {oldest:,}."
-        raise Compacted(told, first_slot=oldest)
+        message = f"slot {from_slot:,} is compacted away on every node; the log begins at slot {oldest:,}."
+        raise Compacted(message, first_slot=oldest)
     return from_slot, last
 
 

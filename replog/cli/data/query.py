@@ -1,4 +1,4 @@
-"""``replog query``: questions to the cluster's state machine from the command line."""
+"""``replog query``: send read-only queries to the cluster's state machine."""
 
 from __future__ import annotations
 
@@ -27,39 +27,35 @@ def query(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Ask the state machine, and print its answer.
+    """Query the state machine and print its reply.
 
-    Without REQUEST standard input is the request; "" is the empty one. One that begins with a dash stands
-    behind --. An answer that is no printable text is shown as 0x and hexadecimal digits.
+    Without REQUEST, the request is read from standard input. Pass "" for an empty request, and put -- before one that
+    starts with a dash. A reply that is not printable text is shown as 0x and hex digits.
 
-    Parameters
-    ----------
-    request
-        What the state machine is asked, as UTF-8.
-    stale
-        Ask the first node that answers for what it has applied; otherwise the answer knows everything acknowledged
-        before.
-    hex
-        REQUEST, standard input and answers are hexadecimal.
-    lines
-        Each line of standard input is a request; one answer a line, and with --json one object a line. Those that fail
-        in the state machine are named on stderr, and the others are asked all the same.
+    Example: `replog query "get a" --stale`
+
+    Args:
+        request: The query, sent as UTF-8.
+        stale: Read from the first node that responds, which may lag. By default, reads are linearizable.
+        hex: Treat REQUEST, standard input and replies as hexadecimal.
+        lines: Send each line of standard input as a query, and print one reply (or JSON object) per line. Queries that
+            fail in the state machine are reported on stderr and do not stop the others.
     """
     import trio
 
     from replog.cli.support import payloads
 
     consistency: Consistency = "stale" if stale else "linearizable"
-    look = _Look(is_hex=hex, is_json=json, is_many=lines)
+    printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
     if lines:
         payloads.check_no_word(request)
     words = None if lines else [payloads.single(request, is_hex=hex)]
-    trio.run(_query, endpoints, words, consistency, timeout, look)
-    return ExitCode.REFUSED if look.failed_count else ExitCode.OK
+    trio.run(_query, endpoints, words, consistency, timeout, printer)
+    return ExitCode.REFUSED if printer.failed_count else ExitCode.OK
 
 
-class _Look:
-    """How answers are printed."""
+class _Printer:
+    """Prints query replies as text, hex or JSON, and counts queries and failures."""
 
     def __init__(self, *, is_hex: bool, is_json: bool, is_many: bool) -> None:
         self.is_hex = is_hex
@@ -87,9 +83,9 @@ class _Look:
 
 
 async def _query(
-    endpoints: tuple[str, ...], words: list[bytes] | None, consistency: Consistency, timeout_s: float, look: _Look
+    endpoints: tuple[str, ...], words: list[bytes] | None, consistency: Consistency, timeout_s: float, printer: _Printer
 ) -> None:
-    """Ask ``words``, or if there are none what the lines of standard input say."""
+    """Send the queries in ``words``, or one query per line of standard input if ``words`` is None."""
     from replog.cli.support import payloads
     from replog.client import connect
 
@@ -97,22 +93,22 @@ async def _query(
 
         async def ask(requests: list[bytes]) -> None:
             for request in requests:
-                look.count += 1
+                printer.count += 1
                 try:
                     answer = await client.read(request, consistency=consistency, timeout=timeout_s)
                 except ReplogError as error:
-                    if not look.is_many:
+                    if not printer.is_many:
                         raise
                     if not isinstance(error, CommandFailed):
-                        error.add_note(f"line {look.count:,} was not answered, and nothing behind it was asked.")
+                        error.add_note(f"line {printer.count:,} was not answered, and no later line was sent.")
                         raise
-                    look.print_failed(error)
+                    printer.print_failed(error)
                 else:
-                    look.print(answer.reply, answer.applied_through)
+                    printer.print(answer.reply, answer.applied_through)
 
         if words is not None:
             await ask(words)
             return
-        async with aclosing(payloads.lines(is_hex=look.is_hex)) as groups:
+        async with aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
             async for group in groups:
                 await ask(group)

@@ -1,4 +1,4 @@
-"""``replog recover``: a quorum of the disks is lost; look at what is left, read a plan, carry it out."""
+"""``replog recover``: disaster recovery after a quorum of disks is lost. Write a plan, apply it and verify it."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]
 ConfigFile = Annotated[
-    Path, Parameter(name="--config", env_var="REPLOG_CONFIG", help="The lost cluster's own: replica.toml of any node.")
+    Path, Parameter(name="--config", env_var="REPLOG_CONFIG", help="The replica.toml of any node of the lost cluster.")
 ]
 ArchiveFolder = Annotated[
     Path | None,
-    Parameter(name="--archive", help="That of the lost cluster's log, to compare with the replicas' state."),
+    Parameter(name="--archive", help="The lost cluster's log archive, used to compare with the replicas' state."),
 ]
 
 
@@ -35,20 +35,17 @@ def survey(
     plan: Annotated[Path, Parameter(metavar="PLAN")] = Path("recovery-plan.json"),
     json: AsJson = False,
 ) -> None:
-    """Look at all data directories that are left, and write a plan: what can be had back, and what may be lost.
+    """Examine the surviving data directories, and write a plan that states what is recoverable and what may be lost.
 
-    Nothing is changed. Stop the nodes first, and bring what is left on other machines here, as copies.
+    The directories are not modified. Stop the nodes first, and copy the directories from other hosts to this one.
 
-    Parameters
-    ----------
-    directory
-        A data directory that is left, or a copy of one.
-    directories
-        The others: the more there are, the more can be had back.
-    backup
-        The newest one of this cluster: to begin with where no state that is left leads to the logs.
-    plan
-        Where the plan is written.
+    Example: `replog recover survey copy-n1 copy-n2 --backup latest.backup`
+
+    Args:
+        directory: A surviving data directory, or a copy of one.
+        directories: The other surviving directories. Each one may make more data recoverable.
+        backup: The cluster's newest backup. It is the starting point if no surviving state connects to the logs.
+        plan: The file to write the plan to.
     """
     import msgspec
 
@@ -68,17 +65,16 @@ def survey(
 def apply(
     plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
 ) -> None:
-    """Make the data directory of a new cluster of one node, as the plan says. What is left stays as it is.
+    """Create the data directory of a new single-node cluster from a recovery plan.
 
-    It refuses if anything was written to a directory since the plan was made. Given again after an interruption it
-    begins anew.
+    The surviving directories are not modified. The command fails if any of them changed after the plan was written. If
+    interrupted, run the same command again to start over.
 
-    Parameters
-    ----------
-    plan
-        What `recover survey` wrote.
-    directory
-        A new one: made if absent, must be empty.
+    Example: `replog recover apply recovery-plan.json new-data --config replica.toml`
+
+    Args:
+        plan: The plan that `replog recover survey` wrote.
+        directory: The new data directory. It must be empty or absent.
     """
     from replog.backup.disaster_recovery import read_plan, recover
 
@@ -111,14 +107,15 @@ def apply(
 def verify(
     plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
 ) -> None:
-    """Do all of the plan once more in a folder that is thrown away, and compare; before the new node is started.
+    """Check a recovered directory by repeating the plan in a temporary directory and comparing the results.
 
-    Parameters
-    ----------
-    plan
-        What `recover survey` wrote.
-    directory
-        What `recover apply` made.
+    Run this before you start the new node.
+
+    Example: `replog recover verify recovery-plan.json new-data --config replica.toml`
+
+    Args:
+        plan: The plan that `replog recover survey` wrote.
+        directory: The directory that `replog recover apply` created.
     """
     from replog.backup.disaster_recovery import read_plan, verify_recovered
 
@@ -134,13 +131,13 @@ def verify(
 
 
 def _machine(config: Path) -> dict[str, Any]:
-    """What the log has to be run by."""
+    """Load the state machine factory and the session settings that replaying the log requires."""
     from replog.config import load_config
 
     loaded = load_config(config)
     make_machine = machine_maker(loaded.state_machine)
     if make_machine is None:
-        raise ConfigError(f"{config} names no state_machine, and the log has to be run by it.")
+        raise ConfigError(f"{config} names no state_machine; set it, because recovery must replay the log.")
     return {"make_machine": make_machine, "sessions": loaded.sessions}
 
 
@@ -158,4 +155,4 @@ def _print_plan(plan: RecoveryPlan) -> None:
     if plan.open_slots:
         newest_ms = max(one.time_ms for one in plan.open_slots)
         if newest_ms:
-            print_text(f"- The newest command that is left was stamped {format_moment(newest_ms)}.")
+            print_text(f"- The newest surviving command has the log time {format_moment(newest_ms)}.")

@@ -1,4 +1,4 @@
-"""``replog restore``: a new cluster from a backup, on one machine or on each."""
+"""``replog restore``: create a new cluster from a backup and, optionally, a log archive."""
 
 from __future__ import annotations
 
@@ -31,38 +31,32 @@ def restore(
     *,
     node: Annotated[str, Parameter(metavar="NODE")] = "n1",
     member: Annotated[list[str] | None, Parameter(negative=(), metavar="NODE=HOST:PORT")] = None,
-    cluster: Annotated[str, Parameter(metavar="ID")] = "",
+    cluster: Annotated[str, Parameter(metavar="ID", show_default=False)] = "",
     archive: Path | None = None,
     slot: WholeNumber | None = None,
-    time: Annotated[str, Parameter(metavar="TIME")] = "",
-    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS")] = "",
+    time: Annotated[str, Parameter(metavar="TIME", show_default=False)] = "",
+    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     json: AsJson = False,
 ) -> None:
-    """Begin a new cluster with what a backup has. Nothing of the old one is touched.
+    """Create a new cluster from a backup. The old cluster is not affected.
 
-    With one `--member` the cluster has one node, and the others join it (`replog join`). With several, run it on each
-    machine with the same words but for `--node`; it prints them. Given again after an interruption it begins anew.
+    With one `--member`, the cluster starts with one node and the others are added with `replog join`. With several, run
+    this command on each host; the first run prints the commands for the others. If interrupted, run the same command
+    again to start over.
 
-    Parameters
-    ----------
-    backup
-        A file that `replog backup create` made.
-    directory
-        Made if absent, must be empty; where the node will keep its data.
-    node
-        Whose directory this is.
-    member
-        One voter of the new cluster as node=host:port; repeat it for each. If left out, those of the old one.
-    cluster
-        The new cluster's id, which the first machine was told; leave it out there.
-    archive
-        Folder of `replog archive`: go on behind the backup with it, to its end if nothing else is said.
-    slot
-        The last slot of the archive that counts.
-    time
-        The last moment that counts, like 2026-12-18T18:05:00, in UTC if it names no other zone.
-    state_machine
-        What the log was run by; needed with `--archive`.
+    Example: `replog restore latest.backup data --member n1=10.0.0.1:7101`
+
+    Args:
+        backup: A file written by `replog backup create`.
+        directory: The node's new data directory. It must be empty or absent.
+        node: The node that this directory is for.
+        member: A voter of the new cluster. Repeat for each voter. Defaults to the members in the backup.
+        cluster: The new cluster's id, as printed on the first host. Omit it on the first host.
+        archive: A directory written by `replog archive`, to replay on top of the backup. By default, all of it is
+            replayed.
+        slot: The last slot to replay from the archive.
+        time: The point in time to recover to, like 2026-12-18T18:05:00. The default time zone is UTC.
+        state_machine: The state machine that the cluster ran. Required with `--archive`.
     """
     from replog.backup.restore import restore_backup
 
@@ -81,19 +75,19 @@ def restore(
         )
     with done("the directory was made"):
         _print(directory, restored, members, is_json=json)
-        _say_what_lacks(restored, point)
+        _warn_if_archive_ends_early(restored, point)
         asked = {"--archive": archive, "--slot": slot, "--time": time, "--state-machine": state_machine}
-        _say_what_next(["replog", "restore", str(backup), str(directory)], restored, members, asked)
+        _print_next_steps(["replog", "restore", str(backup), str(directory)], restored, members, asked)
 
 
-def _founders(backup: Path, told: list[str] | None) -> dict[NodeId, str]:
-    """Those that were named, or those of the cluster that was saved."""
+def _founders(backup: Path, member_options: list[str] | None) -> dict[NodeId, str]:
+    """Return the new cluster's initial voters: the ``--member`` values, or else the members in the backup."""
     from replog.backup import BackupFile
 
-    if told is None:
+    if member_options is None:
         with BackupFile(backup) as opened:
-            told = [f"{name}={address}" for name, address in opened.facts.members.items()]
-    return parse_members(told)
+            member_options = [f"{name}={address}" for name, address in opened.facts.members.items()]
+    return parse_members(member_options)
 
 
 def _own(text: str, members: dict[NodeId, str]) -> NodeId:
@@ -110,7 +104,7 @@ def _cluster(text: str) -> bytes:
     except ValueError:
         cluster = b"?"
     if len(cluster) not in (0, 16):
-        raise ConfigError(f"cluster {text!r:.100} is not what the first machine was told: 32 hexadecimal digits.")
+        raise ConfigError(f"--cluster must be the 32 hexadecimal digits printed on the first host, not {text!r:.100}.")
     return cluster
 
 
@@ -120,11 +114,11 @@ def _point(archive: Path | None, slot: int | None, time: str, state_machine: str
 
     if archive is None:
         if slot is not None or time:
-            raise ConfigError("a later point than the backup's needs the archive of the log: --archive FOLDER.")
+            raise ConfigError("--slot and --time need the log archive; add --archive FOLDER.")
         return None
     make_machine = machine_maker(state_machine)
     if make_machine is None:
-        raise ConfigError("an archive is run through the state machine again: --state-machine module:Class.")
+        raise ConfigError("replaying an archive needs the state machine; add --state-machine module:Class.")
     return Point(
         archive=archive,
         make_machine=make_machine,
@@ -134,11 +128,11 @@ def _point(archive: Path | None, slot: int | None, time: str, state_machine: str
 
 
 def parse_moment(text: str) -> int:
-    """Milliseconds since 1970. Raises ``ConfigError``."""
+    """Parse an ISO 8601 time (UTC by default) to Unix milliseconds. Raise ``ConfigError`` if it is invalid."""
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise ConfigError(f"{text!r:.100} is no time; write it like 2026-12-18T18:05:00.") from None
+        raise ConfigError(f"{text!r:.100} is not a valid time; write it like 2026-12-18T18:05:00.") from None
     return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
@@ -161,19 +155,19 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
         return
     print_text(f"restored     {directory}, for {node_name(identity.node)}")
     moment = format_moment(stood.log_time_ms)
-    print_text(f"stands at    slot {stood.applied_through:,}, {moment}; what came later is not here")
+    print_text(f"stands at    slot {stood.applied_through:,}, {moment}; later commands are not included")
     if restored.replayed is not None:
         print_replayed(restored.replayed)
     print_text(f"cluster      {identity.cluster.hex()}, a new one: clients of the old one are refused")
 
 
-def _say_what_lacks(restored: Restored, point: Point | None) -> None:
-    """Whoever asks for a moment may not know that the archive ends before it."""
+def _warn_if_archive_ends_early(restored: Restored, point: Point | None) -> None:
+    """Warn if the archive ends before the requested point in time."""
     if point is not None and point.time_ms is not None and restored.archived_ms < point.time_ms:
-        note(f"the archive ends at {format_moment(restored.archived_ms)}: what happened from then on is not here.")
+        note(f"the archive ends at {format_moment(restored.archived_ms)}; later commands are not included.")
 
 
-def _say_what_next(
+def _print_next_steps(
     words: list[str], restored: Restored, members: dict[NodeId, str], asked: Mapping[str, object]
 ) -> None:
     own = restored.identity.node

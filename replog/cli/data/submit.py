@@ -1,4 +1,4 @@
-"""``replog submit``: commands for the cluster's state machine from the command line, and what it answers."""
+"""``replog submit``: submit commands to the cluster's state machine and print the replies."""
 
 from __future__ import annotations
 
@@ -30,21 +30,19 @@ def submit(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Submit a command to the state machine, and print its reply once a quorum has it.
+    """Submit a command to the state machine, and print its reply once it is committed.
 
-    Without COMMAND standard input is the command. One that begins with a dash stands behind --, as in
-    `replog submit -- -5`. A reply that is no printable text is shown as 0x and hexadecimal digits. Each command runs
-    once, through retries and changes of leader; the same typed again is another command.
+    Without COMMAND, the command is read from standard input. Put -- before one that starts with a dash, as in `replog
+    submit -- -5`. A reply that is not printable text is shown as 0x and hex digits. Each command is applied exactly
+    once, even across retries and leader changes. Running `replog submit` again submits a new command.
 
-    Parameters
-    ----------
-    command
-        What the state machine gets, as UTF-8.
-    hex
-        COMMAND, standard input and replies are hexadecimal.
-    lines
-        Each line of standard input is a command, in order; one reply a line, and with --json one object a line. Those
-        that fail in the state machine are named on stderr, and the others run all the same.
+    Example: `replog submit "put a=1"`
+
+    Args:
+        command: The command, sent as UTF-8.
+        hex: Treat COMMAND, standard input and replies as hexadecimal.
+        lines: Submit each line of standard input as a command, in order, and print one reply (or JSON object) per line.
+            Commands that fail in the state machine are reported on stderr and do not stop the others.
     """
     import trio
 
@@ -95,17 +93,17 @@ async def _submit_group(client: Client, group: Sequence[bytes], timeout_s: float
         first = printer.count + 1
         printer.print(error.results)
         error.add_note(
-            f"lines {first:,} to {first + len(group) - 1:,} were sent together: those with a reply above were done, of "
-            "the others this error tells; nothing behind them was sent."
+            f"lines {first:,} to {first + len(group) - 1:,} were sent together: those with a reply above were applied, "
+            "and this error concerns the others. No later line was sent."
         )
-        if printer.count and error.exit_code == ExitCode.UNREACHABLE:  # which says that nothing was done
+        if printer.count and error.exit_code == ExitCode.UNREACHABLE:  # that code would claim that nothing was applied
             error.exit_code = ExitCode.OUTCOME_UNKNOWN
         raise
     printer.print(results)
 
 
 class _Printer:
-    """Prints what came of each command, in order."""
+    """Prints the result of each command in order, and counts results and failures."""
 
     def __init__(self, *, is_hex: bool, is_json: bool, is_many: bool) -> None:
         self.is_hex = is_hex
@@ -115,7 +113,7 @@ class _Printer:
         self.failed_count = 0
 
     def print(self, results: Sequence[object]) -> None:
-        """Of results that are None nothing is known."""
+        """Print ``results`` up to the first None, which marks a command whose outcome is unknown."""
         from replog.cli_kit.printing import done
 
         for result in itertools.takewhile(lambda result: result is not None, results):

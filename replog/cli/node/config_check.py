@@ -1,7 +1,4 @@
-"""``replog config check``: what a node would run with, where each value comes from, and what looks wrong.
-
-Which addresses of a configuration have a host whose name stands for nothing, asked for a bounded time.
-"""
+"""``replog config check``: show each setting's effective value and origin, and report problems and warnings."""
 
 from __future__ import annotations
 
@@ -18,11 +15,11 @@ from replog.errors import ConfigError, Refused, StorageError
 from replog.paxos.ballot import NodeId, node_name
 
 LOOK_UP_S = 3.0
-"""So long all names together are looked up; a node that starts waits longer."""
+"""The time limit for all DNS lookups together. A starting node waits longer."""
 
 
 def unknown_hosts(addresses: Iterable[str]) -> dict[str, str]:
-    """Of each address whose host has no number, as far as can be told in time: why not."""
+    """Resolve the addresses concurrently, and return the reason for each one whose DNS lookup fails or times out."""
     import trio
 
     from replog.net.resolver import Names, UnknownHost
@@ -30,7 +27,7 @@ def unknown_hosts(addresses: Iterable[str]) -> dict[str, str]:
 
     names = Names()
     wanted = dict.fromkeys(addresses)
-    problems = dict.fromkeys(wanted, f"its name was not looked up within {LOOK_UP_S:.0f} s")
+    problems = dict.fromkeys(wanted, f"the DNS lookup timed out after {LOOK_UP_S:.0f} s")
 
     async def look_up(address: str) -> None:
         try:
@@ -57,15 +54,15 @@ if TYPE_CHECKING:
 
 
 def check(file: Annotated[Path, Parameter(metavar="FILE")], /, *, json: AsJson = False) -> int:
-    """Check a configuration file and print every setting with its effective value and its origin.
+    """Validate a configuration file, and print every setting with its effective value and its origin.
 
-    Ends with 2 if a setting is wrong, or if `replog serve` would not start with these settings here. What is only
-    suspicious is a warning on stderr. Names of hosts are looked up, for three seconds at most.
+    Exits with code 2 if a setting is invalid or `replog serve` would not start on this host. Likely mistakes are
+    printed as warnings on stderr. Host names are resolved, for at most three seconds.
 
-    Parameters
-    ----------
-    file
-        What `replog serve --config` would be given.
+    Example: `replog config check replica.toml`
+
+    Args:
+        file: The configuration file, as for `replog serve --config`.
     """
     from replog.config import load_with_origins, setting_values
 
@@ -95,7 +92,7 @@ def _print(values: dict[str, Any], origins: dict[str, str], problems: list[str],
 
 
 def plain(values: dict[str, Any]) -> dict[str, Any]:
-    """Values as JSON has them."""
+    """Convert setting values to JSON types."""
     members: dict[NodeId, str] = values["members"]
     access: dict[str, frozenset[str]] = values["access"]
     return {key: str(value) if isinstance(value, Path) else value for key, value in values.items()} | {
@@ -118,8 +115,7 @@ def _text(value: object) -> str:
 
 
 def problems_with(file: Path, config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    """What would keep a node from starting with these settings on this machine; ``unknown`` as from
-    ``unknown_hosts``."""
+    """Yield the problems that would prevent the node from starting here. ``unknown`` comes from ``unknown_hosts``."""
     yield from _about_directory(config)
     yield from _about_state_machine(file, config)
     yield from _about_certificate(config)
@@ -134,7 +130,7 @@ def problems_with(file: Path, config: ReplicaConfig, unknown: Mapping[str, str])
 
 
 def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    """What keeps no node from starting, and still is likely a mistake."""
+    """Yield warnings about settings that let the node start but are probably mistakes."""
     yield from _about_first_release(config, unknown)
     yield from _about_members(config)
     yield from _about_sessions(config)
@@ -142,7 +138,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
     yield from _about_names(config, unknown)
     yield from _about_variables()
     yield from _about_limits(config)
-    yield from _about_room(config)
+    yield from _about_free_space(config)
 
 
 def _about_directory(config: ReplicaConfig) -> Iterator[str]:
@@ -162,22 +158,21 @@ def _about_directory(config: ReplicaConfig) -> Iterator[str]:
         yield f"{path / IDENTITY_FILE} is damaged; run `{typed('replog', 'verify', path)}`."
         return
     membership = _membership(config, identity)
-    unsaid = [node for node in membership.members if not membership.described_as(node).address]
-    missing = [node_name(node) for node in unsaid if node not in config.members]
+    without_address = [node for node in membership.members if not membership.described_as(node).address]
+    missing = [node_name(node) for node in without_address if node not in config.members]
     if missing:
         yield f"members has no address of {', '.join(missing)}, nor has the log in {path}."
 
 
 def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
-    """Who belongs. Since the directory was formatted others may have joined or gone: where the file names others than
-    were there, the log is asked."""
+    """Return the membership: the initial one if the configuration matches it, and otherwise the one in the log."""
     from contextlib import suppress
 
     from replog.storage.datadir.inspection import inspect
 
     founders = identity.membership
     if set(config.members) != set(founders.members):
-        with suppress(OSError, Refused, StorageError):  # a log that can't be read is told of by whoever starts from it
+        with suppress(OSError, Refused, StorageError):  # an unreadable log is reported when the node starts
             return inspect(config.data_dir, range(0)).log.membership or founders
     return founders
 
@@ -203,12 +198,12 @@ def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
             check_certificate(credentials, identity, config.data_dir)
     except ConfigError as error:
         yield str(error)
-    except (OSError, StorageError):  # told already
+    except (OSError, StorageError):  # _about_directory has reported it
         return
 
 
 def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
-    """The sentence with which the node would end."""
+    """Yield the error that the node would exit with for listening on a non-loopback address without TLS."""
     from replog.node.transport.bind_checks import check_exposure
 
     try:
@@ -218,7 +213,7 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    """Warn of a pending migration, and of unprotected links that only a migrated directory may have."""
+    """Warn of a pending migration, and of connections without TLS that only a migrated directory allows."""
     from replog.node.transport.bind_checks import check_exposure
     from replog.storage.datadir.migration import began_in_first_release, is_first_release
 
@@ -234,7 +229,7 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
 
 
 def _numeric(address: str) -> list[str]:
-    """What its host stands for; its name was looked up just now. Empty: nothing."""
+    """Resolve the host of ``address`` to its IP addresses, or to [] on failure. It was resolved once already."""
     import socket
 
     from replog.wire.addresses import split_address
@@ -256,12 +251,12 @@ def _about_access(config: ReplicaConfig) -> Iterator[str]:
         return
     if ANONYMOUS_PATTERN not in config.access:
         yield (
-            "[access] gives anonymous no role, and without TLS nobody is anything else: every client is refused "
-            f"everything; say anonymous = {json.dumps(TOLD)}, or less."
+            "[access] gives anonymous no role, but without TLS every client is anonymous, so all requests are "
+            f"refused; set anonymous = {json.dumps(TOLD)}, or fewer roles."
         )
     named = [pattern for pattern in config.access if pattern != ANONYMOUS_PATTERN]
     if named:
-        yield f"[access] names {' and '.join(named)}, which nobody can prove to be without TLS."
+        yield f"[access] names {' and '.join(named)}, but clients cannot authenticate without TLS."
 
 
 def _about_members(config: ReplicaConfig) -> Iterator[str]:
@@ -275,32 +270,32 @@ def _about_members(config: ReplicaConfig) -> Iterator[str]:
         strange = [node for node in config.members if node not in (*membership.members, identity.node)]
         surplus = [node_name(node) for node in strange if membership.version == 1 or not membership.was_removed(node)]
         if surplus:
-            yield f"members names {', '.join(surplus)}, which this node has not heard of; right if it joined meanwhile."
+            yield f"members names {', '.join(surplus)}, unknown to this node; ignore this if it joined recently."
     if count % 2 == 0:
         yield f"{count} members survive no more failures than {count - 1} would; use an odd number."
     hosts = {node: split_address(address)[0] for node, address in config.members.items()}
     local = [node_name(node) for node, host in hosts.items() if is_on_loopback(host)]
     if local and len(local) < len(hosts):
-        yield f"{' and '.join(local)} can be reached from its own machine only; members are addresses for the others."
+        yield f"{' and '.join(local)} can be reached from its own machine only; use an address that peers can reach."
 
 
 def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
-    """Node after node, as other settings, they can't be changed: who has others is refused."""
+    """Warn if the session settings differ from the cluster's. A normal rolling restart cannot change them."""
     from contextlib import suppress
 
     from replog.apply.metadata import settings_beside
     from replog.apply.submissions import SessionSettings
     from replog.storage.datadir.layout import STATE_FOLDER
 
-    with suppress(OSError, StorageError):  # a state that can't be read is told of by whoever starts from it
+    with suppress(OSError, StorageError):  # an unreadable state is reported when the node starts
         in_force = settings_beside(config.data_dir / STATE_FOLDER, config.sessions)
-        told = SessionSettings.of(config.sessions)
+        configured = SessionSettings.of(config.sessions)
         for name in ("sessions_max", "session_idle_max_s", "replies_kept_max"):
-            if (before := getattr(in_force, name)) != (after := getattr(told, name)):
+            if (before := getattr(in_force, name)) != (after := getattr(configured, name)):
                 yield (
-                    f"[sessions] {name} is {after:,} here, and the cluster runs under {before:,}: nodes that differ in "
-                    "it refuse each other, so change it on all, then start one after the other, without waiting for "
-                    "HEALTHY between them."
+                    f"[sessions] {name} is {after:,} here, but the cluster uses {before:,}. Nodes with different "
+                    "values refuse each other, so change it on all nodes, then restart them one by one without waiting "
+                    "for HEALTHY between them."
                 )
 
 
@@ -319,7 +314,7 @@ def _about_names(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[
 
 
 def _own_address(config: ReplicaConfig) -> str:
-    """Where the node would listen; empty if nobody can say."""
+    """Return the address that the node would listen on, or "" if it cannot be determined."""
     identity = _own_identity(config)
     if config.bind or identity is None:
         return config.bind
@@ -327,7 +322,7 @@ def _own_address(config: ReplicaConfig) -> str:
 
 
 def _own_identity(config: ReplicaConfig) -> Identity | None:
-    """Whose directory it is; None if nobody can say."""
+    """Return the identity stored in the data directory, or None if it cannot be read."""
     from replog.storage.datadir.layout import read_identity
 
     try:
@@ -337,36 +332,36 @@ def _own_identity(config: ReplicaConfig) -> Identity | None:
 
 
 def _about_limits(config: ReplicaConfig) -> Iterator[str]:
-    """Of a node that is started from here, as this command was."""
+    """Warn of resource limits (ulimit) of this process that would be too low for a node."""
     from contextlib import suppress
 
     from replog.node.transport.connection_limits import lacks_here
 
     stored_bytes = 0
-    with suppress(OSError):  # a directory that can't be looked at is a problem already
+    with suppress(OSError):  # _about_directory has reported it
         stored_bytes = sum(path.stat().st_size for path in config.data_dir.glob("*/data.mdb"))
     for lack in lacks_here(config.transport.connections_max, len(config.members), stored_bytes):
-        yield f"of a node started like this command: {lack}."
+        yield f"for a node started with this shell's limits: {lack}."
 
 
-def _about_room(config: ReplicaConfig) -> Iterator[str]:
+def _about_free_space(config: ReplicaConfig) -> Iterator[str]:
     import os
     from contextlib import suppress
 
     from replog.storage.datadir.layout import LOG_FOLDER
 
-    with suppress(OSError):  # a directory that can't be looked at is a problem already
+    with suppress(OSError):  # _about_directory has reported it
         disk = os.statvfs(config.data_dir / LOG_FOLDER)
         free_bytes = disk.f_bavail * disk.f_frsize
         if free_bytes < config.log.reserve_bytes:
             yield (
-                f"the disk of the log in {config.data_dir} has {free_bytes:,} bytes free, and with less than [log] "
-                f"reserve_bytes ({config.log.reserve_bytes:,}) a node takes no commands; make room, or lower it."
+                f"the disk of the log in {config.data_dir} has {free_bytes:,} bytes free, and below [log] "
+                f"reserve_bytes ({config.log.reserve_bytes:,}) a node rejects commands; free some space, or lower it."
             )
 
 
 def _about_variables() -> Iterator[str]:
-    """A variable that looks like a setting and is none would be a setting at its default, unnoticed."""
+    """Warn of unknown ``REPLOG_`` variables, because a misspelt one silently leaves its setting at the default."""
     import difflib
     import os
 
@@ -376,8 +371,8 @@ def _about_variables() -> Iterator[str]:
     for name in sorted(os.environ):
         if name.startswith(ENVIRONMENT_PREFIX) and name not in known:
             close = difflib.get_close_matches(name, known, n=1)
-            yield f"the variable {name} is no setting{f'; did you mean {close[0]}?' if close else '.'}"
+            yield f"the variable {name} is not a setting{f'; did you mean {close[0]}?' if close else '.'}"
 
 
 OTHER_VARIABLES = ("REPLOG_CONFIG", "REPLOG_ENDPOINTS", "REPLOG_LOG_LEVEL", "REPLOG_LOG_FORMAT", "REPLOG_TLS")
-"""Variables that commands read and that are no settings of a replica."""
+"""The ``REPLOG_`` variables that commands read but that are not replica settings."""

@@ -1,8 +1,8 @@
-"""``replog dev``: a whole cluster on this machine with one command, shown live until Ctrl-C.
+"""``replog dev``: run a local development cluster with a live status view.
 
-Every replica is a process of its own with a directory of its own, so that killing one is killing one. One that ends is
-started again on its directory after a while, as a supervisor would: long enough to see the others go on without it.
-Keys let a replica join and leave while all that uses the cluster goes on; ``replog member`` works here as anywhere.
+Each replica has its own process and data directory, so it can be killed like a real node. A replica that exits is
+restarted after a delay, which is long enough to watch the others continue without it. Keys add and remove replicas
+while the cluster serves clients, and ``replog member`` works as on any cluster.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 REPLICAS_MAX = 9
 LOOK_INTERVAL_S = 0.5
-LOOK_TIMEOUT_S = 1.0
+POLL_TIMEOUT_S = 1.0
 RESTART_AFTER_S = 5.0
-RATE_WINDOW_LOOKS = 4
-_AGAIN = f"it is started again {RESTART_AFTER_S:.0f} s after that"
+RATE_WINDOW_POLLS = 4
+_AGAIN = f"it restarts after {RESTART_AFTER_S:.0f} s"
 
-_KEYS_TOLD = "+ one more replica   - one less   k kills the leader"
+_KEYS_HELP = "+ add a replica   - remove one   k kill the leader"
 
 _SHOP = "shop_sm:Shop"
 _HINTS = {
@@ -55,28 +55,25 @@ def dev(
     replicas: WholeNumber = 3,
     base_port: WholeNumber = 7101,
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
-    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS")] = "",
+    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     tls: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> None:
-    """Start a whole cluster on this machine and show it live until Ctrl-C.
+    """Run a local development cluster with a live status view, until Ctrl-C.
 
-    While it runs, the key + adds a replica, - removes one, and k kills the leader; they may come through a pipe, too.
-    With --json one object a line: the cluster whenever it changed.
-    When the state machine's apply or query raises an exception, its traceback is printed.
+    Press + to add a replica, - to remove one, and k to kill the leader. The keys can also come through a pipe. If the
+    state machine's apply or query raises an exception, the traceback is printed. With --json, one object is printed per
+    line whenever the cluster changes.
 
-    Parameters
-    ----------
-    replicas
-        How many a new cluster begins with; three survive the loss of one, five of two.
-    base_port
-        Port of the first replica on 127.0.0.1; the others follow it.
-    data_dir
-        Keeps the data from one time to the next; a temporary folder, deleted on exit, if left out.
-    state_machine
-        What the replicas run; if left out what they ran from this --data-dir before, or else a web shop.
-    tls
-        Let them speak TLS, with certificates of their own; it says what other commands have to show.
+    Example: `replog dev --replicas 5 --state-machine counter:Counter`
+
+    Args:
+        replicas: The number of replicas in a new cluster. Three tolerate one failure, and five tolerate two.
+        base_port: The port of the first replica on 127.0.0.1. The others use the following ports.
+        data_dir: A directory that keeps the data between runs. Defaults to a temporary one that is deleted on exit.
+        state_machine: The state machine to run. Defaults to the one last used with --data-dir, or else the example
+            shop.
+        tls: Use mutual TLS with generated certificates, and print the variable that other commands need.
     """
     import trio
 
@@ -96,7 +93,7 @@ def dev(
 
 @attrs.frozen
 class _Plan:
-    """What was asked for."""
+    """The validated options of ``replog dev``."""
 
     replicas: int
     base_port: int
@@ -131,33 +128,34 @@ async def _dev(plan: _Plan, is_json: bool) -> None:
 
 
 class _Keeper:
-    """Starts replicas that have ended again, and lets some join and leave as it is told.
+    """Restarts replicas that have exited, and adds, removes or kills replicas on key presses.
 
-    One that fails again at once is left alone and named. One that somebody ended while it was starting has not failed.
+    A replica that fails during its restart is reported and not restarted again. Being killed by a signal during startup
+    does not count as a failure.
     """
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
         self._ended_at_s: dict[str, float] = {}
         self._given_up: set[str] = set()
-        self._under_way = ""
-        """What was asked for last, while it is done or if it could not be."""
+        self._action_status = ""
+        """The progress message of the current key action, or the error of the last one."""
 
     def remarks(self) -> list[str]:
-        """What a person should know about processes that are not running, and about what was asked for."""
+        """Return status lines about stopped replicas and the current key action."""
         ended = sorted(
-            f"{name} {self._what_became_of(name)}; its log: {self._cluster.log_path(name)}"
+            f"{name} {self._describe_exit(name)}; its log: {self._cluster.log_path(name)}"
             for name in {*self._ended_at_s, *self._given_up}
         )
-        return [*ended, *filter(None, [self._under_way])]
+        return [*ended, *filter(None, [self._action_status])]
 
-    def _what_became_of(self, name: str) -> str:
+    def _describe_exit(self, name: str) -> str:
         code = self._cluster.exit_code(name)
         if code is None:
-            return "is starting again"
+            return "is restarting"
         reason = last_failure(self._cluster.log_path(name)) if code else ""
         how = f"{how_it_ended(code)}: {reason}" if reason else how_it_ended(code)
-        return f"has ended ({how}); {_AGAIN}" if name in self._ended_at_s else f"ends as soon as it is started ({how})"
+        return f"has exited ({how}); {_AGAIN}" if name in self._ended_at_s else f"exits on startup ({how})"
 
     async def run(self) -> None:
         import trio
@@ -182,10 +180,10 @@ class _Keeper:
         self._ended_at_s.pop(name, None)
 
     async def look(self) -> ClusterReport:
-        """The cluster as it is. A replica that another command removed is stopped here, and its directory deleted."""
+        """Poll the cluster's status. Stop any replica that another command has removed, and delete its directory."""
         from replog.client.admin.status_poll import is_removed, survey
 
-        report = await survey(self._cluster.endpoints, timeout_s=LOOK_TIMEOUT_S, tls=self._cluster.tls)
+        report = await survey(self._cluster.endpoints, timeout_s=POLL_TIMEOUT_S, tls=self._cluster.tls)
         membership = report.membership
         if membership.may_wipe_removed:
             for name in self._cluster.nodes:
@@ -199,30 +197,30 @@ class _Keeper:
         await self._cluster.forget(name)
 
     async def obey(self) -> None:
-        """Do what the keys say, one after the other."""
+        """Read key presses and run their actions, one at a time."""
         from replog.cli.support.keyboard import typed_keys
 
-        deeds = {"+": self._add, "-": self._remove, "k": self._kill}
+        actions = {"+": self._add, "-": self._remove, "k": self._kill}
         async for key in typed_keys():
-            if key in deeds:
+            if key in actions:
                 try:
-                    await deeds[key]()
-                    self._under_way = ""
+                    await actions[key]()
+                    self._action_status = ""
                 except ReplogError as error:
-                    self._under_way = f"{key}: {error}"
+                    self._action_status = f"{key}: {error}"
 
     async def _add(self) -> None:
         if len(self._cluster.nodes) >= REPLICAS_MAX:
-            raise ConfigError(f"{REPLICAS_MAX} replicas are as many as one machine is asked to run.")
-        self._under_way = "one more replica joins"
+            raise ConfigError(f"a development cluster can have at most {REPLICAS_MAX} replicas.")
+        self._action_status = "adding a replica"
         await self._cluster.join()
 
     async def _remove(self) -> None:
         if len(self._cluster.nodes) == 1:
-            raise ConfigError("the last replica stays; Ctrl-C ends it.")
+            raise ConfigError("the last replica cannot be removed; press Ctrl-C to stop it.")
         leader = await self._cluster.leader()
         leaves = [name for name in self._cluster.nodes if name != leader][-1]
-        self._under_way = f"{leaves} leaves"
+        self._action_status = f"removing {leaves}"
         await self._cluster.remove(leaves)
         await self._forget(leaves)
 
@@ -231,15 +229,15 @@ class _Keeper:
 
 
 def how_it_ended(code: int) -> str:
-    """What a process ended with: a signal, or a row of "Exit codes" in docs/OPERATING.md."""
+    """Describe a process's return code: the signal's name, or the exit code and its meaning."""
     if code < 0:
         return signal.Signals(-code).name
-    meaning = ExitCode(code).name.lower().replace("_", " ") if code in set(ExitCode) else "of its own"
+    meaning = ExitCode(code).name.lower().replace("_", " ") if code in set(ExitCode) else "unknown"
     return f"exit code {code}: {meaning}"
 
 
 def last_failure(path: Path) -> str:
-    """Why a replica says in its log that it has failed, if that is the last thing it says."""
+    """Return the reason from a replica's log file if its last line is a ``failed`` event, and otherwise ""."""
     import json
 
     try:
@@ -251,12 +249,12 @@ def last_failure(path: Path) -> str:
 
 
 def pages(report: ClusterReport) -> list[str]:
-    """Where a browser sees the cluster, by each node that is up."""
+    """Return the URL of each running node's status page."""
     return [f"http://{member.admin_address}/" for member in report.members if member.admin_address]
 
 
 class _Rate:
-    """Commands a second, over the last few looks."""
+    """Computes commands per second over the last few status polls."""
 
     def __init__(self) -> None:
         self._points: list[tuple[float, int]] = []
@@ -265,14 +263,14 @@ class _Rate:
         applied = max((member.commands_applied or 0 for member in report.members), default=0)
         if self._points and applied < self._points[-1][1]:
             self._points.clear()
-        self._points = [*self._points[-RATE_WINDOW_LOOKS:], (now_s, applied)]
+        self._points = [*self._points[-RATE_WINDOW_POLLS:], (now_s, applied)]
         (first_s, first), (last_s, last) = self._points[0], self._points[-1]
         return (last - first) / (last_s - first_s) if last_s > first_s else 0.0
 
 
 @attrs.define
 class _Screen:
-    """Everything that is shown."""
+    """Builds the output of ``replog dev`` for a terminal, a pipe or ``--json``."""
 
     plan: _Plan
     cluster: LocalCluster
@@ -292,7 +290,7 @@ class _Screen:
         return f"in {self.plan.data_dir}"
 
     def exports(self) -> list[str]:
-        """What another terminal needs to find this cluster."""
+        """Return the ``export`` lines that another shell needs to connect to this cluster."""
         lines = []
         if self.cluster.endpoints != DEV_ENDPOINTS:
             lines.append(typed("export", REPLOG_ENDPOINTS=",".join(self.cluster.endpoints)))
@@ -301,14 +299,14 @@ class _Screen:
         return lines
 
     def hints(self) -> list[str]:
-        """Commands to try there."""
+        """Return example commands to try against this cluster."""
         lines = [*_HINTS.get(self.plan.state_machine, ()), "replog status --watch", "replog log tail --follow"]
         if self.plan.replicas > 2:
             lines.append("replog leader transfer")
         return lines
 
     def fields(self, report: ClusterReport) -> dict[str, Any]:
-        """For ``--json``."""
+        """Return the ``--json`` object for the cluster's current state."""
         from replog.client.admin.status_poll import report_fields
 
         folder = str(self.plan.data_dir) if self.plan.data_dir else None
@@ -323,7 +321,7 @@ class _Screen:
         }
 
     def picture(self, report: ClusterReport, remarks: list[str], width: int) -> Group:
-        """For a terminal; a small one cuts off the end."""
+        """Render the live view. The most important lines come first, because a small terminal crops the end."""
         from rich.console import Group
         from rich.text import Text
 
@@ -333,7 +331,7 @@ class _Screen:
         lines: list[Any] = [render_cluster(report, width=width), ""]
         lines.append(Text("stop      Ctrl-C"))
         if can_be_steered():
-            lines.append(Text(f"keys      {_KEYS_TOLD}"))
+            lines.append(Text(f"keys      {_KEYS_HELP}"))
         lines.append(Text(f"commands  {self.rate:,.0f} a second"))
         lines += [Text(f"note      {remark}", style="yellow") for remark in remarks]
         lines += [Text.assemble("page      ", (page, "cyan")) for page in pages(report)[:1]]
@@ -346,7 +344,7 @@ class _Screen:
 
 
 async def _show(screen: _Screen, *, is_json: bool) -> None:
-    """Look at the cluster again and again, and show it as the reader of stdout wants it."""
+    """Poll the cluster forever, and display it as JSON, as a live view, or as plain lines if stdout is a pipe."""
     if is_json:
         await _show_json(screen)
     elif stdout_console().is_terminal:
@@ -375,7 +373,7 @@ async def _show_live(screen: _Screen) -> None:
 
 
 async def _show_lines(screen: _Screen) -> None:
-    """For a pipe or a log file: how to use the cluster once, then a line whenever something changed."""
+    """Print connection details once, then the status whenever it changes. This is the output for a pipe or a file."""
     import trio
 
     from replog.cli.support.cluster_view import verdict_line
@@ -386,12 +384,12 @@ async def _show_lines(screen: _Screen) -> None:
         print_line(f"try it     {hint}")
     for page in pages(await screen.keeper.look())[:1]:
         print_line(f"page       {page}")
-    said: list[str] = []
+    printed: list[str] = []
     while True:
         report = await screen.keeper.look()
         lines = [verdict_line(report).plain, *(f"note       {one}" for one in screen.keeper.remarks())]
-        if lines != said:
-            said = lines
+        if lines != printed:
+            printed = lines
             for line in lines:
                 print_line(line)
         for line in screen.new_tracebacks():
@@ -402,12 +400,12 @@ async def _show_lines(screen: _Screen) -> None:
 async def _show_json(screen: _Screen) -> None:
     import trio
 
-    said: object = None
+    printed: object = None
     while True:
         report = await screen.keeper.look()
         change = (report.verdict, report.leader, report.membership, dict(screen.cluster.pids), screen.keeper.remarks())
-        if change != said:
-            said = change
+        if change != printed:
+            printed = change
             print_json(screen.fields(report), is_line=True)
         for line in screen.new_tracebacks():
             note(line)

@@ -1,7 +1,7 @@
-"""``replog init``: format a data directory for one node, once in its life.
+"""``replog init``: format the data directory of a founding node.
 
-Formatting is a step of its own, never something that starting a node does by itself: a node whose disk is lost
-must not come back under its old name with an empty memory (P9).
+A node never formats its directory on startup. A node that lost its disk must not return under its old name, because it
+has forgotten its promises and votes (P9).
 """
 
 from __future__ import annotations
@@ -32,20 +32,18 @@ def init(
     cluster: Annotated[str | None, Parameter(metavar="NAME")] = None,
     json: AsJson = False,
 ) -> None:
-    """Format a data directory for one node, and print who it belongs to.
+    """Format a node's data directory for a new cluster, and print its identity.
 
-    Run it once for each node, with the same members and the same cluster. A directory that is not empty is refused.
+    Run this once for each node, with the same members and the same cluster. To add a node to an existing cluster, or to
+    replace a lost disk, use `replog join` instead.
 
-    Parameters
-    ----------
-    directory
-        Made if absent, readable by its owner only.
-    node
-        Whose directory this is, like n1.
-    member
-        One voter of the cluster as node=host:port; repeat it for every node, this one included.
-    cluster
-        The cluster's name or its 32 hex digits, the same for every node; random if left out.
+    Example: `replog init data --node n1 --member n1=10.0.0.1:7101 --cluster prod`
+
+    Args:
+        directory: The data directory. It must be empty or absent, and only its owner gets access.
+        node: The node that this directory is for, like n1.
+        member: A voter of the cluster. Repeat for every node, including this one.
+        cluster: The cluster's name or its 32 hex digits, the same on every node. Defaults to a random id.
     """
     members = parse_members(member)
     number = node_option(node)
@@ -69,7 +67,7 @@ def init(
 
 
 def node_option(text: str) -> NodeId:
-    """The node that a word of the command line names. Raises ``ConfigError``."""
+    """Parse a node name given on the command line. Raise ``ConfigError`` if it is invalid."""
     try:
         return parse_node(text)
     except ValueError as error:
@@ -77,7 +75,7 @@ def node_option(text: str) -> NodeId:
 
 
 def parse_members(texts: list[str]) -> dict[NodeId, str]:
-    """Read ``n1=host:port`` words, ascending by node. Raises ``ConfigError`` naming the one that is wrong."""
+    """Parse ``n1=host:port`` arguments, sorted by node. Raise ``ConfigError`` for an invalid or duplicate one."""
     members: dict[NodeId, str] = {}
     for text in texts:
         name, equals, address = text.partition("=")
@@ -122,7 +120,7 @@ def _print_identity(directory: Path, identity: Identity, members: dict[NodeId, s
 
 
 def _command_for(node: NodeId, identity: Identity, members: dict[NodeId, str]) -> str:
-    """The same command for another node: it must name the same members and the same cluster."""
+    """Return the ``replog init`` command for another node, with the same members and cluster id."""
     words = ["replog", "init", "DIR", "--node", node_name(node)]
     for other, address in members.items():
         words += ["--member", f"{node_name(other)}={address}"]

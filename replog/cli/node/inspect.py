@@ -1,6 +1,6 @@
-"""``replog inspect`` and ``replog verify``: look at a node's data directory, whether or not the node runs.
+"""``replog inspect`` and ``replog verify``: examine a data directory read-only, even while its node is running.
 
-Both only read. ``inspect`` prints facts; ``verify`` reads every record and ends with 5 if one is damaged.
+``inspect`` prints a summary. ``verify`` reads every record and exits with code 5 if one is corrupt.
 """
 
 from __future__ import annotations
@@ -21,16 +21,15 @@ _MIB = 2**20
 
 
 def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = False) -> None:
-    """Print whose data directory this is, what it promised, how far it came, and its newest slots.
+    """Show a data directory's identity, promised ballot, log and state positions, and newest slots.
 
-    It only reads, and may run beside the node that uses the directory.
+    This command only reads, so it is safe while the node is running.
 
-    Parameters
-    ----------
-    directory
-        As it was given to `replog init`.
-    slots
-        Which slots to list, A included and B excluded; the newest ten if left out.
+    Example: `replog inspect data --slots 100:120`
+
+    Args:
+        directory: The node's data directory.
+        slots: The slots to list, from A up to but excluding B. Defaults to the newest ten.
     """
     from replog.storage.datadir.inspection import inspect as look
 
@@ -42,15 +41,15 @@ def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = Fa
 
 
 def verify(directory: Path, /, *, json: AsJson = False) -> int:
-    """Read every record of a data directory and say what is damaged; ends with 5 if anything is.
+    """Check every record of a data directory for corruption. Exits with code 5 if any is corrupt.
 
-    It only reads, and may run beside the node that uses the directory. What the node does about damage is said with
-    each finding.
+    This command only reads, so it is safe while the node is running. Each finding explains how the node will react to
+    it.
 
-    Parameters
-    ----------
-    directory
-        As it was given to `replog init`.
+    Example: `replog verify data`
+
+    Args:
+        directory: The node's data directory.
     """
     from replog.storage.datadir.inspection import verify as check
 

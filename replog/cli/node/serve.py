@@ -1,8 +1,8 @@
-"""``replog serve``: one replica in the foreground, until a signal or a failure ends it.
+"""``replog serve``: run one replica in the foreground, logging to stderr.
 
-Its log goes to stderr. SIGTERM, Ctrl-C and a closed terminal stop it in order: it hands over leadership, flushes and
-ends with 0. A second Ctrl-C or SIGTERM does not wait for that; nothing acknowledged is lost either way. A hangup that
-comes from no terminal makes it read its certificates again.
+SIGTERM, Ctrl-C or closing the terminal starts a graceful shutdown: the node transfers leadership, flushes its data and
+exits with code 0. A second Ctrl-C or SIGTERM exits immediately. No acknowledged command is lost in either case. Without
+a terminal, SIGHUP reloads the TLS certificates.
 """
 
 from __future__ import annotations
@@ -45,30 +45,24 @@ def serve(
     record_contents: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     record_bytes_max: WholeNumber = RECORD_BYTES_MAX,
 ) -> None:
-    """Run one replica until SIGTERM, Ctrl-C or the end of its terminal, which stop it cleanly.
+    """Run one replica. SIGTERM, Ctrl-C or closing the terminal shuts it down gracefully.
 
-    Where there is no terminal SIGHUP makes it read its certificates again, and never stops it.
+    Without a terminal, SIGHUP reloads the TLS certificates and never stops the node.
 
-    Flags win over REPLOG_... variables, and these over the configuration file.
+    Flags override REPLOG_... environment variables, which override the configuration file.
 
-    Parameters
-    ----------
-    config
-        TOML file with the settings; `replog config check` explains it.
-    data_dir
-        Its data directory, formatted once by `replog init`.
-    bind
-        Where to listen, if that is not the node's own address among the members.
-    state_machine
-        What it runs.
-    insecure
-        Listen beyond this machine without TLS: whoever reaches the port may do anything. For networks of your own.
-    record
-        Write down this life of the node, so that `replog sim --replay-record` can live it again; costs speed.
-    record_contents
-        Write down what clients say and are told, too; zeros stand for it otherwise.
-    record_bytes_max
-        Room for the record: half for the beginning of the life, half for its newest turns.
+    Example: `replog serve --config replica.toml`
+
+    Args:
+        config: The TOML configuration file. Validate it with `replog config check`.
+        data_dir: The data directory, formatted by `replog init` or `replog join`.
+        bind: The address to listen on. Defaults to the node's own address in the member list.
+        state_machine: The state machine to run.
+        insecure: Allow listening on a non-loopback address without TLS. Anyone who reaches the port has full access, so
+            use this only on a trusted network.
+        record: Write an execution trace for `replog sim --replay-record`. This slows the node down.
+        record_contents: Include client requests and replies in the trace. By default, they are replaced with zeros.
+        record_bytes_max: The size limit of the trace. Half holds the start of the run, and half the most recent events.
     """
     from replog.config import load_config
     from replog.process.host import dedicate_process
@@ -79,7 +73,7 @@ def serve(
     flags = {"data_dir": data_dir, "bind": bind, "state_machine": state_machine, "insecure": insecure or None}
     settings = load_config(config, flags)
     if record_contents and record is None:
-        raise ConfigError("--record-contents says what --record FILE writes; give both.")
+        raise ConfigError("--record-contents requires --record FILE; give both.")
     recorder = _recorder(record, record_bytes_max, is_with_contents=record_contents)
     machine = configured_machine(config, settings.state_machine)
     is_log_json = configure_logging(log_level, log_format, **_facts(settings))
@@ -88,21 +82,21 @@ def serve(
 
 
 def _recorder(path: Path | None, bytes_max: int, *, is_with_contents: bool) -> Recorder | None:
-    """It opens its file only when the node has its directory to itself."""
+    """Create the trace recorder, if one was requested. It opens its file only after the data directory is locked."""
     from replog.node.recording.recorder import Recorder
 
     return None if path is None else Recorder(path, bytes_max=bytes_max, is_with_contents=is_with_contents)
 
 
 def _facts(settings: ReplicaConfig) -> dict[str, object]:
-    """What goes on every log line: which node speaks, as far as its directory says that."""
+    """Return the fields to add to every log line: the node's name, if the data directory is readable."""
     from replog.paxos.ballot import node_name
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
 
     try:
         is_formatted = (settings.data_dir / IDENTITY_FILE).is_file()
         identity = read_identity(settings.data_dir) if is_formatted else None
-    except (OSError, StorageError):  # opening it says so
+    except (OSError, StorageError):  # reported when the node opens the directory
         identity = None
     return {"node": node_name(identity.node)} if identity else {}
 
@@ -110,11 +104,11 @@ def _facts(settings: ReplicaConfig) -> dict[str, object]:
 def run_until_signal(
     settings: ReplicaConfig, machine: StateMachine, recorder: Recorder | None = None, *, is_log_json: bool = False
 ) -> None:
-    """Run the replica; a failure is logged, since who reads the log may see nothing else, and raised.
+    """Run the replica until a stop signal. Log any failure, for operators who see only the log, and re-raise it.
 
-    Parameters
-    ----------
-    is_log_json: a program reads the log, so a failure is not told once more in words: only the exit code is raised.
+    Args:
+        is_log_json: Whether the log is JSON. If so, a failure raises ``SystemExit`` with its exit code, so that no
+            plain-text error message ends up in the log.
     """
     import trio
 
@@ -125,7 +119,7 @@ def run_until_signal(
         if isinstance(cause, KeyboardInterrupt | SystemExit):
             raise
         if isinstance(cause, ReplogError) and cause.may_pass:
-            cause.exit_code = ExitCode.UNREACHABLE  # so that a supervisor starts it again
+            cause.exit_code = ExitCode.UNREACHABLE  # so that a supervisor restarts the node
         code = _log_failure(cause, error)
         if is_log_json:
             raise SystemExit(code) from error
@@ -133,7 +127,7 @@ def run_until_signal(
 
 
 def _log_failure(cause: BaseException, error: BaseException) -> int:
-    """Returns the exit code."""
+    """Log the ``failed`` event for ``cause``, and return the exit code."""
     import structlog
 
     facts: dict[str, object]
@@ -157,7 +151,7 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
 
     nodes: list[Node] = []
 
-    def read_again() -> None:
+    def reload_certificates() -> None:
         if settings.tls.mode == "off":
             reason = "without [tls] there are no certificates to read again; SIGTERM stops a node"
             structlog.get_logger(__name__).info("hangup_ignored", reason=reason)
@@ -167,7 +161,7 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
     def on_stop(name: str) -> None:
         structlog.get_logger(__name__).info("stopping", signal=name)
 
-    with stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=read_again):
+    with stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=reload_certificates):
         async with trio.open_nursery() as nursery:
             node = await nursery.start(partial(run_replica, settings, machine, recorder=recorder))
             nodes.append(node)

@@ -1,4 +1,4 @@
-"""``replog sim``: many simulated lives of a cluster, or one of them, or that of a real node, told line by line."""
+"""``replog sim``: run the deterministic simulator on many seeds, trace one seed, or replay a real node's trace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 STEPS_PER_SEED = 2_500
 JOBS_MAX = 256
 NOTE_INTERVAL_S = 10.0
-"""How often a run without a terminal says that it is alive."""
+"""The interval between progress lines when stderr is not a terminal."""
 
 
 def sim(
@@ -40,37 +40,31 @@ def sim(
     jobs: WholeNumber | None = None,
     json: AsJson = False,
 ) -> int:
-    """Run the real core through simulated faults, once a seed, and check what comes out.
+    """Run the real consensus code under simulated faults, once per seed, and check its invariants.
 
-    Each seed draws its own mix of network, process, disk and clock faults, including lost disks. Half of the seeds also
-    add, promote and remove members and witnesses.
+    Each seed selects its own mix of network, process, disk and clock faults, including lost disks. Half of the seeds
+    also add, promote and remove members and witnesses.
 
-    Ends with 0 if nothing was violated, with 1 otherwise and then says how to replay each violation.
+    Exits with code 0 if there is no violation. Otherwise it prints a replay command for each violation and exits with
+    code 1.
 
-    Parameters
-    ----------
-    seeds
-        Which seeds to run, A included, B excluded; each decides everything about one life of a cluster.
-    replay
-        Tell the story of this one seed line by line instead.
-    replay_record
-        Live again what a real node wrote down (`replog serve --record FILE`), and tell it line by line; ends with 1 if
-        something comes out that is not what the node did.
-    replicas
-        Initial number of voters; each seed picks 1, 3 or 5 if left out.
-    state_machine
-        What the replicas run; a register that remembers everything if left out.
-    steps
-        Simulated events a seed before its faults end.
-    membership
-        Whether the membership changes during a run; each seed decides if left out.
-    jobs
-        Processes to use; as many as there are cores if left out.
+    Example: `replog sim --seeds 0:100 --state-machine shop_sm:Shop`
+
+    Args:
+        seeds: The seeds to run, from A up to but excluding B. A seed fully determines its run.
+        replay: Run this one seed and print its trace.
+        replay_record: Replay and print an execution trace from `replog serve --record FILE`. Exits with code 1 if the
+            replay differs from what the node did.
+        replicas: The initial number of voters. By default, each seed picks 1, 3 or 5.
+        state_machine: The state machine to run. Defaults to a register that keeps its whole history.
+        steps: The number of simulated events per seed before fault injection stops.
+        membership: Whether the membership changes during a run. By default, each seed decides.
+        jobs: The number of processes. Defaults to the number of cores.
     """
     if sum(asked is not None for asked in (seeds, replay, replay_record)) != 1:
         raise ConfigError(
-            "give either --seeds A:B to run many seeds, or --replay SEED to tell the story of one, or --replay-record "
-            "FILE to tell the story of a real node."
+            "give either --seeds A:B to run many seeds, --replay SEED to trace one, or --replay-record FILE to replay "
+            "a real node's execution trace."
         )
     if jobs is not None and not 1 <= jobs <= JOBS_MAX:
         raise ConfigError(f"--jobs {jobs}: choose 1 to {JOBS_MAX}, or leave it out.")
@@ -115,7 +109,7 @@ def _run(
 
 
 def replay_command(replicas: int | None, state_machine: str | None, steps: int, *, changes: bool | None = None) -> str:
-    """The command that tells a seed's story, up to the seed itself: all that decides the story beside the seed."""
+    """Return the command that replays a seed with the same options. The caller appends the seed."""
     words = ["replog", "sim"]
     words += ["--replicas", str(replicas)] if replicas is not None else []
     words += ["--state-machine", state_machine] if state_machine is not None else []
@@ -146,7 +140,7 @@ def _fields(report: SimulationReport, again: str) -> dict[str, object]:
 
 
 def _print_report(report: SimulationReport, again: str) -> None:
-    """What matters most comes last, where it is read."""
+    """Print the statistics, then the verdict and the violations, which come last so that they stay on screen."""
     print_table(_figures(report))
     seeds = f"{report.seeds:,} {'seed' if report.seeds == 1 else 'seeds'}"
     if report.violations:
@@ -160,15 +154,15 @@ def _print_report(report: SimulationReport, again: str) -> None:
 
 
 def _print_untested(report: SimulationReport) -> None:
-    """A state machine that refuses everything breaks no promise, and keeps none."""
+    """Warn if no command was applied or all commands or queries failed, because such a run tests very little."""
     found, reads = report.findings, report.reads_linearizable + report.reads_stale
     if not (report.commands_applied or report.violations):
         print_text(("no command was applied", "bold yellow"), ": nothing was tested")
     elif 0 < report.commands_applied == report.commands_failed:
         print_text(
             (f"all {report.commands_failed:,} commands failed", "bold yellow"),
-            f": little was tested. The first: {found.failure}. If it is no fault of the state machine, let a "
-            "`sim_workload()` in its module make commands that it takes",
+            f": little was tested. The first: {found.failure}. If the state machine is correct, define "
+            "`sim_workload()` in its module to generate valid commands",
         )
     if found.queries_failed and found.queries_failed >= reads:
         print_text(("all queries failed", "bold yellow"), f". The first: {found.query_failure}")
@@ -197,12 +191,12 @@ def _figures(report: SimulationReport) -> Table:
 
 @contextmanager
 def _progress(seed_count: int) -> Iterator[Callable[[SeedResult], None]]:
-    """A bar on a terminal; a few lines otherwise, so that a build's log shows it is alive.
+    """Yield a per-seed callback that shows progress: a bar on a terminal, and periodic lines otherwise.
 
-    Each violation is told at once on both: who presses Ctrl-C keeps what was found.
+    Violations are printed immediately, so that they are not lost if the run is interrupted.
     """
     if not stderr_console().is_terminal:
-        yield _Notes(seed_count).on_seed
+        yield _ProgressLines(seed_count).on_seed
         return
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -231,21 +225,21 @@ def _note_violation(seed: int, checker: str, sentence: str) -> None:
     note(f"seed {seed}  ", (checker, "bold"), f": {sentence}")
 
 
-class _Notes:
-    """Says now and then how far the run is, and every violation at once."""
+class _ProgressLines:
+    """Reports progress without a terminal: a line at intervals, and each violation immediately."""
 
     def __init__(self, seed_count: int) -> None:
         self._total = seed_count
         self._done = 0
-        self._began_s = self._said_s = time.monotonic()
+        self._began_s = self._printed_s = time.monotonic()
 
     def on_seed(self, result: SeedResult) -> None:
         now_s = time.monotonic()
         self._done += 1
         if result.violation is not None:
             _note_violation(result.seed, *result.violation)
-        if now_s - self._said_s >= NOTE_INTERVAL_S:
-            self._said_s = now_s
+        if now_s - self._printed_s >= NOTE_INTERVAL_S:
+            self._printed_s = now_s
             note(f"{self._done:,} of {self._total:,} seeds after {now_s - self._began_s:.0f} s")
 
 
@@ -254,13 +248,13 @@ def _replay(
 ) -> int:
     from replog.sim import replay
 
-    story: list[str] = []
-    say: Callable[[str], None] = story.append if is_json else print_line
-    result = replay(seed, say, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
+    trace: list[str] = []
+    emit: Callable[[str], None] = trace.append if is_json else print_line
+    result = replay(seed, emit, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
     violation = result.violation
     if is_json:
         found = None if violation is None else {"checker": violation[0], "sentence": violation[1]}
-        print_json({"seed": seed, "violation": found, "steps": result.steps, "story": story})
+        print_json({"seed": seed, "violation": found, "steps": result.steps, "story": trace})
     elif violation is None:
         print_text(
             ("CLEAN", "bold green"), f": seed {seed}, {result.steps:,} events, {result.slots_chosen:,} slots chosen"
@@ -275,19 +269,19 @@ def _replay_record(path: Path, *, is_json: bool) -> int:
 
     from replog.sim.record_replay import replay_record
 
-    story: list[str] = []
-    told = replay_record(path, story.append if is_json else print_line)
-    difference = told.difference
+    trace: list[str] = []
+    result = replay_record(path, trace.append if is_json else print_line)
+    difference = result.difference
     if is_json:
         found = None if difference is None else asdict(difference)
-        counts = {"turns": told.turns, "events": told.events, "turns_told": told.turns_told}
-        print_json({"node": told.node, **counts, "ended": told.ended, "difference": found, "story": story})
+        counts = {"turns": result.turns, "events": result.events, "turns_told": result.turns_told}
+        print_json({"node": result.node, **counts, "ended": result.ended, "difference": found, "story": trace})
     elif difference is None:
-        ended = f"; then it ended with {told.ended}" if told.ended else ""
-        newest = f"; {told.turns_told:,} newer turns were told only" if told.turns_told else ""
+        ended = f"; then it ended with {result.ended}" if result.ended else ""
+        newest = f"; {result.turns_told:,} newer turns were printed but not replayed" if result.turns_told else ""
         print_text(
-            ("SAME", "bold green"), f": {told.node}, {told.turns:,} turns, {told.events:,} events{ended}{newest}"
+            ("SAME", "bold green"), f": {result.node}, {result.turns:,} turns, {result.events:,} events{ended}{newest}"
         )
     else:
-        print_text(("DIFFERS", "bold red"), f": {told.node}, {difference}")
+        print_text(("DIFFERS", "bold red"), f": {result.node}, {difference}")
     return ExitCode.OK if difference is None else ExitCode.BUG

@@ -1,6 +1,6 @@
-"""A cluster on a screen: one line of verdict, one row a node, what to do next.
+"""Render a cluster report: a health line, a table with one row per node, and advice.
 
-The table fits the terminal: on a narrow one the columns that a person needs least go first, and nothing is folded.
+The table never wraps. On a narrow terminal, the least important columns are dropped.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ NOTHING = "-"
 _GAP = 2
 STATE_CHARS_MAX = 60
 _REMOVED_SHOWN = 3
-"""The newest ones: after some years there are many."""
+"""How many of the most recently removed nodes to list. An old cluster may have many."""
 
 
 @attrs.frozen
 class Column:
-    """A column, what it shows, and how soon it is given up on a narrow terminal (0: never)."""
+    """A table column. On a narrow terminal, columns are dropped in ascending ``drop_order``; 0 means never."""
 
     heading: str
     cell: Callable[[MemberReport, ClusterReport], str]
-    given_up: int = 0
+    drop_order: int = 0
     is_number: bool = False
 
 
 def state_text(member: MemberReport, report: ClusterReport) -> str:
-    """``ok``, or why it is not fully at work."""
+    """Return a member's STATE cell: ``ok``, or a description of its problem."""
     if not member.up:
         state = "refused" if member.is_refusing else "not reached" if hearers(member, report.members) else "down"
         return f"{state}: {member.problem}" if member.problem else state
@@ -59,24 +59,24 @@ def state_text(member: MemberReport, report: ClusterReport) -> str:
 
 
 def brief_state(member: MemberReport, report: ClusterReport) -> str:
-    """Its beginning, where it is long: what is said about it below tells all of it, and the table has other columns."""
+    """Return ``state_text`` truncated to ``STATE_CHARS_MAX``. The advice below the table has the full text."""
     text = state_text(member, report)
     return text if len(text) <= STATE_CHARS_MAX else f"{text[: STATE_CHARS_MAX - 3].rstrip()}..."
 
 
 def fetching_text(member: MemberReport, report: ClusterReport) -> str:
-    """How much of the others' state a newcomer has."""
+    """Describe the progress of a member's snapshot download, using the largest state in the cluster as the total."""
     whole = max(other.state_bytes for other in report.members)
     return f"fetching the state: {format_bytes(member.fetched_bytes)} of about {format_bytes(whole)}"
 
 
 def lag_text(member: MemberReport, report: ClusterReport) -> str:
-    """How many slots its state is behind."""
+    """Format the number of slots by which a member lags, or a dash if it is down or not a member."""
     return _number(lag_of(member, report.members)) if member.up and member.belongs else NOTHING
 
 
 def shown_fields(member: MemberReport, report: ClusterReport) -> dict[str, Any]:
-    """What the tables say of a node, for ``--json``."""
+    """Return a node's role, state and lag for ``--json``, as the tables show them."""
     is_followed = member.up and member.belongs
     return {
         "role": member.role,
@@ -90,7 +90,7 @@ def _number(value: int | None) -> str:
 
 
 def format_bytes(count: int | None) -> str:
-    """``412 MB``: three digits at most, powers of ten as disks are sold."""
+    """Format a size in decimal units, such as ``412 MB``."""
     if count is None:
         return NOTHING
     size = float(count)
@@ -102,7 +102,7 @@ def format_bytes(count: int | None) -> str:
 
 
 def format_offset(offset_ms: int | None) -> str:
-    """``+3.2 h``: how far a clock is ahead."""
+    """Format a clock offset with its sign, such as ``+3.2 h``. A positive offset means that the clock is ahead."""
     if offset_ms is None:
         return NOTHING
     return f"{'-' if offset_ms < 0 else '+'}{format_span(offset_ms)}"
@@ -117,41 +117,41 @@ COLUMNS = (
     Column("ROLE", lambda member, _: member.role or NOTHING),
     Column("ADDRESS", lambda member, _: member.address),
     Column("STATE", brief_state),
-    Column("BALLOT", lambda member, _: member.ballot or NOTHING, given_up=4),
-    Column("CHOSEN", lambda member, _: _number(member.chosen_through), given_up=5, is_number=True),
+    Column("BALLOT", lambda member, _: member.ballot or NOTHING, drop_order=4),
+    Column("CHOSEN", lambda member, _: _number(member.chosen_through), drop_order=5, is_number=True),
     Column("APPLIED", lambda member, _: _number(member.applied_through), is_number=True),
     Column("LAG", lag_text, is_number=True),
-    Column("DISK", lambda member, _: format_bytes(member.disk_bytes), given_up=3, is_number=True),
-    Column("SYNC p99", lambda member, _: _milliseconds(member.sync_p99_ms), given_up=6, is_number=True),
-    Column("CLOCK", lambda member, _: format_offset(member.clock_offset_ms), given_up=2, is_number=True),
-    Column("VERSION", lambda member, _: member.version or NOTHING, given_up=1),
+    Column("DISK", lambda member, _: format_bytes(member.disk_bytes), drop_order=3, is_number=True),
+    Column("SYNC p99", lambda member, _: _milliseconds(member.sync_p99_ms), drop_order=6, is_number=True),
+    Column("CLOCK", lambda member, _: format_offset(member.clock_offset_ms), drop_order=2, is_number=True),
+    Column("VERSION", lambda member, _: member.version or NOTHING, drop_order=1),
 )
 
 
 def render_cluster(report: ClusterReport, *, width: int) -> Group:
-    """The whole picture for a terminal ``width`` columns wide."""
+    """Render the full status view for a terminal that is ``width`` columns wide."""
     from rich.console import Group
     from rich.text import Text
 
     lines: list[Text | Table] = [verdict_line(report), member_table(report, width=width)]
-    if told := membership_line(report.membership):
-        lines.append(Text(told))
-    lines += [Text(told) for told in saved_lines(report.saved)]
+    if line := membership_line(report.membership):
+        lines.append(Text(line))
+    lines += [Text(line) for line in saved_lines(report.saved)]
     for step in report.next_steps:
         lines.append(Text.assemble(("next: ", "bold"), step))
     return Group(*lines)
 
 
 def membership_line(membership: MembersReport) -> str:
-    """``members: version 7; removed: n3, not needed any more``; nothing before the first change."""
+    """Format the membership version and the removed nodes. Return "" if the membership has never changed."""
     if membership.version < 2:
         return ""
-    told = f"members: version {membership.version}"
-    return f"{told}; {removed_text(membership)}" if membership.removed else told
+    line = f"members: version {membership.version}"
+    return f"{line}; {removed_text(membership)}" if membership.removed else line
 
 
 def saved_lines(saved: SavedReport) -> Iterator[str]:
-    """``saved: backup of 2026-12-18 02:00:00 UTC, log archived through slot 1,204,000``; nothing where nobody saves."""
+    """Yield lines about the latest backup, the log archive and the cluster that this one was restored from, if any."""
     kept = []
     if saved.backup_time_ms:
         kept.append(f"backup of {format_moment(saved.backup_time_ms)}")
@@ -165,18 +165,18 @@ def saved_lines(saved: SavedReport) -> Iterator[str]:
 
 
 def removed_text(membership: MembersReport) -> str:
-    """Who belongs no more, the newest of them, and whether what runs of it may end.
+    """List the most recently removed nodes, and state whether they may be stopped.
 
-    Of wiping it says nothing: their directories may be other members' by now (`replog rejoin`).
+    The text does not suggest wiping them, because ``replog rejoin`` may have reused their directories.
     """
     gone = membership.removed
     earlier = f" and {len(gone) - _REMOVED_SHOWN} before" if len(gone) > _REMOVED_SHOWN else ""
-    may = "not needed any more" if membership.may_wipe_removed else "still needed, keep running what runs of it"
+    may = "not needed any more" if membership.may_wipe_removed else "still needed, do not stop yet"
     return f"removed: {', '.join(gone[-_REMOVED_SHOWN:])}{earlier}, {may}"
 
 
 def verdict_line(report: ClusterReport) -> Text:
-    """``cluster e4c1..9a  DEGRADED: 2 of 3 voters up, writes OK, one more failure stops writes``."""
+    """Render the health line, such as ``cluster e4c1..9a  DEGRADED: 2 of 3 voters up, writes OK``."""
     from rich.text import Text
 
     words = report.verdict.replace("_", " ").upper()
@@ -185,12 +185,12 @@ def verdict_line(report: ClusterReport) -> Text:
 
 
 def short_id(hexadecimal: str) -> str:
-    """Enough of an id to tell two apart by eye: ``e4c1..9a``."""
+    """Abbreviate a hex id for display, such as ``e4c1..9a``."""
     return hexadecimal if len(hexadecimal) <= 8 else f"{hexadecimal[:4]}..{hexadecimal[-2:]}"
 
 
 def member_table(report: ClusterReport, *, width: int, columns: Sequence[Column] = COLUMNS) -> Table:
-    """A row a node, with those of the columns that fit."""
+    """Build a table with one row per node, using the columns that fit in ``width``."""
     from rich.table import Table
     from rich.text import Text
 
@@ -216,7 +216,7 @@ def _row_style(member: MemberReport, report: ClusterReport) -> str:
 
 def _fitting(report: ClusterReport, width: int, wanted: Sequence[Column]) -> Sequence[Column]:
     columns = list(wanted)
-    order = sorted((column for column in columns if column.given_up), key=lambda column: column.given_up)
+    order = sorted((column for column in columns if column.drop_order), key=lambda column: column.drop_order)
     while order and _table_width(columns, report) > width:
         columns.remove(order.pop(0))
     return columns

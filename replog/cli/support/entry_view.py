@@ -1,7 +1,6 @@
-"""One chosen slot for a person or a program: what kind of value it is, and the commands in it.
+"""Format a log slot as a line of text or as JSON fields.
 
-Commands are opaque to the log; they are shown as text where they are text and in hex otherwise, cut to a length
-that keeps one slot on one line.
+The log does not interpret commands. A line previews the first one, as text if it is printable and as hex otherwise.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ PREVIEW_CHARACTERS = 48
 
 
 def entry_line(slot: int, value: bytes) -> str:
-    """``1,204,311  12:00:03.120Z  batch  2 commands, 61 bytes  put a=1``."""
+    """Format a slot as one line: number, log time, kind, size and a preview of the first command."""
     decoded = _decode(value)
     time = _time(decoded)
     return f"{slot:>11,}  {time:<24}  {_kind(decoded):<10}  {_summary(decoded, len(value))}".rstrip()
 
 
 def entry_fields(slot: int, value: bytes) -> dict[str, Any]:
-    """The same for ``--json``, with every command whole and in hex."""
+    """Return a slot's fields for ``--json``, including every command in full."""
     decoded = _decode(value)
     fields: dict[str, Any] = {"slot": slot, "kind": _kind(decoded), "bytes": len(value)}
     from replog.paxos.membership import Membership
@@ -44,7 +43,7 @@ def entry_fields(slot: int, value: bytes) -> dict[str, Any]:
 
 
 def _decode(value: bytes) -> SlotValue | None:
-    """None: the bytes are no value of this version; every replica skips such a slot."""
+    """Decode a slot's value, or return None if this release cannot decode it. Replicas skip such slots."""
     from replog.paxos.values import MalformedValue, decode_value
 
     try:
@@ -71,7 +70,7 @@ def _kind(value: SlotValue | None) -> str:
 
 
 def _time(value: SlotValue | None) -> str:
-    """Log time; only a batch has one."""
+    """Format a slot's log time, or return a dash if it has none. Only batches have one."""
     time_ms = getattr(value, "time_ms", None)
     if time_ms is None:
         return "-"
@@ -91,19 +90,19 @@ def _summary(value: SlotValue | None, size: int) -> str:
 
 
 def members_text(membership: Membership) -> str:
-    """``version 7: n1, n2 (witness), n4 (learner) at 10.0.0.4:7101``; an address only where the log says it."""
+    """Format a membership, such as ``version 7: n1, n2 (witness), n4 (learner) at 10.0.0.4:7101``."""
 
     def text(node: NodeId) -> str:
-        told = membership.described_as(node)
-        kinds = ["learner"] * (node in membership.learners) + ["witness"] * told.is_witness
+        info = membership.described_as(node)
+        kinds = ["learner"] * (node in membership.learners) + ["witness"] * info.is_witness
         kind = f" ({', '.join(kinds)})" if kinds else ""
-        return node_name(node) + kind + (f" at {told.address}" if told.address else "")
+        return node_name(node) + kind + (f" at {info.address}" if info.address else "")
 
     return f"version {membership.version}: {', '.join(map(text, membership.members))}"
 
 
 def _members(membership: Membership) -> dict[str, Any]:
-    """Named as `replog member list --json` names them."""
+    """Return a membership's JSON fields, with the same keys as ``replog member list --json``."""
     return {
         "version": membership.version,
         "voters": list(map(node_name, membership.voters)),
@@ -123,7 +122,7 @@ def _batch_summary(batch: Batch, size: int) -> str:
 
 
 def _submission(data: bytes) -> dict[str, Any]:
-    """A client's submission; bytes that are none are shown as such, because the log holds them all the same."""
+    """Decode a client submission to JSON fields. Undecodable bytes get the kind ``malformed``."""
     from replog.apply.first_release_layout import decode_logged_submission
     from replog.apply.submissions import (
         CloseSession,
@@ -156,7 +155,7 @@ def _submission(data: bytes) -> dict[str, Any]:
 
 
 def preview(payload: bytes) -> str:
-    """Text as text, anything else in hex; the end is cut with two dots."""
+    """Return a command as text if it is printable and as hex otherwise, truncated to ``PREVIEW_CHARACTERS``."""
     try:
         text = payload.decode()
     except UnicodeDecodeError:

@@ -1,7 +1,7 @@
-"""Keys that steer a command while it runs: typed at a terminal, or written into a pipe.
+"""Read single key presses from a terminal or a pipe while a command runs.
 
-A terminal is asked for single keys only while the command is in its foreground: in the background its keys are the
-shell's, and so are its settings.
+The terminal is switched to cbreak mode only while the command is in the foreground. In the background, the terminal's
+input and settings belong to the shell.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from contextlib import contextmanager, suppress
 
 import trio
 
-_LOOK_AGAIN_S = 0.5
+_RETRY_S = 0.5
 
 
 def can_be_steered() -> bool:
-    """Whether anybody could type, or write, anything on standard input."""
+    """Return whether standard input can deliver key presses, that is, whether it is a terminal, a pipe or a socket."""
     with suppress(OSError, ValueError):
         kind = os.fstat(sys.stdin.fileno()).st_mode
         return os.isatty(sys.stdin.fileno()) or stat.S_ISFIFO(kind) or stat.S_ISSOCK(kind)
@@ -29,20 +29,20 @@ def can_be_steered() -> bool:
 
 
 async def typed_keys() -> AsyncIterator[str]:
-    """Each key, until standard input ends; none where nobody can type."""
+    """Yield each character from standard input until EOF. Yield nothing unless it is a terminal, pipe or socket."""
     if not can_be_steered():
         return
     descriptor = sys.stdin.fileno()
     with _single_keys(descriptor) as take_terminal:
         while True:
             if not take_terminal():
-                await trio.sleep(_LOOK_AGAIN_S)
+                await trio.sleep(_RETRY_S)
                 continue
             await trio.lowlevel.wait_readable(descriptor)
             try:
                 typed = os.read(descriptor, 64)
-            except OSError:  # it was put into the background while it waited
-                await trio.sleep(_LOOK_AGAIN_S)
+            except OSError:  # the process was moved to the background while waiting
+                await trio.sleep(_RETRY_S)
                 continue
             if not typed:
                 return
@@ -52,12 +52,15 @@ async def typed_keys() -> AsyncIterator[str]:
 
 @contextmanager
 def _single_keys(descriptor: int) -> Iterator[Callable[[], bool]]:
-    """Lends what says whether keys may be read, having seen to it that they come without a newline."""
+    """Yield a function that returns whether keys can be read now, and enables cbreak mode on a terminal if so.
+
+    The terminal's settings are restored on exit.
+    """
     if not os.isatty(descriptor):
         yield lambda: True
         return
     before = termios.tcgetattr(descriptor)
-    on_background_read = signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # or reading there would stop this process
+    on_background_read = signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # or a background read would stop the process
 
     def take() -> bool:
         if not _is_in_foreground(descriptor):

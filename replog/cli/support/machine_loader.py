@@ -1,6 +1,6 @@
-"""State machines as commands are told them, by name: from what is installed, or from the working directory.
+"""Load a state machine by its ``module:Class`` name, from an installed package or the working directory.
 
-Whoever loads one for a command does it here, so that what one command finds, every other one finds too.
+All commands load state machines through this module, so they all search the same places.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def load_machine(name: str) -> StateMachine:
-    """Raises ``ConfigError`` if ``name`` (``module:Class``) is none."""
+    """Instantiate the state machine named ``module:Class``. Raise ``ConfigError`` if it cannot be loaded."""
     from replog.config import load_state_machine
 
     find_modules_here()
@@ -30,16 +30,16 @@ def load_machine(name: str) -> StateMachine:
 
 
 def configured_machine(file: Path, name: str) -> StateMachine:
-    """What a node with this configuration runs. Raises ``ConfigError`` if it names none that is there."""
+    """Load the state machine that a configuration names. Raise ``ConfigError`` if it is unset or cannot be loaded."""
     if not name:
         raise ConfigError(
-            f'{file}: state_machine is missing; add state_machine = "module:Class", or say --state-machine.'
+            f'{file}: state_machine is missing; add state_machine = "module:Class", or pass --state-machine.'
         )
     return load_machine(name)
 
 
 def machine_maker(name: str) -> Callable[[], StateMachine] | None:
-    """Makes the state machine of this name; None: there is no name. Raises ``ConfigError`` if it is none."""
+    """Return a factory for the named state machine, or None if ``name`` is "". Raise ``ConfigError`` if invalid."""
     if not name:
         return None
     load_machine(name)
@@ -47,22 +47,22 @@ def machine_maker(name: str) -> Callable[[], StateMachine] | None:
 
 
 def print_replayed(replayed: Replayed) -> None:
-    """What came of a log that was run by the state machine that was named, and whether that can be believed."""
+    """Print the result of a log replay, and warn if failed commands suggest that the wrong state machine was used."""
     print_text(f"replayed     {shown(str(replayed))}")
     if replayed.compared_through:
         print_text(f"compared     the state is that of the replicas up to slot {replayed.compared_through:,}")
     if replayed.is_doubtful:
         note(
-            "if they did not fail on the replicas, these ran another state machine, or another version of it, and what "
-            "they acknowledged is missing here: remove this directory, and do the same again with theirs."
+            "if these commands did not fail on the replicas, the replicas ran another state machine or version, and "
+            "acknowledged writes are missing here; remove this directory and repeat with the one that they ran."
         )
 
 
 def find_modules_here() -> None:
-    """Let a state machine's module be in the working directory, behind everything that is installed.
+    """Append the working directory to ``sys.path``, so that a state machine's module can be imported from it.
 
-    Before it, a file there that is called like one of Python's own modules would take that module's place. A working
-    directory that was deleted has none.
+    It goes last, so that a local file cannot shadow a standard or installed module. A deleted working directory is
+    skipped.
     """
     try:
         here = os.getcwd()

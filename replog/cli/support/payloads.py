@@ -1,7 +1,7 @@
-"""Bytes as people write and read them on a command line: text, hexadecimal, standard input, a line each.
+"""Read command and query payloads from arguments or standard input, and format the replies.
 
-Commands and answers are opaque to the log. Text is taken and shown as UTF-8; with ``--hex`` everything is hexadecimal
-both ways, which is exact for any bytes.
+Payloads are arbitrary bytes. They are read and shown as UTF-8 by default. With ``--hex``, input and output are
+hexadecimal, which represents any bytes exactly.
 """
 
 from __future__ import annotations
@@ -24,34 +24,36 @@ Lines = Annotated[bool, Parameter(name="--lines", negative=(), show_default=Fals
 
 
 def single(word: str | None, *, is_hex: bool) -> bytes:
-    """What a word of the command line says; without a word, all of standard input.
+    """Return the payload given as the argument ``word``, or all of standard input if ``word`` is None.
 
-    Raises ``ConfigError`` for what is no hexadecimal and should be, and for a standard input that has nothing.
+    Raises:
+        ConfigError: Standard input is empty, or ``is_hex`` is set and the payload is not hexadecimal.
     """
     if word is None:
         stdin = _stdin()
-        data = b"".join(iter(lambda: _arrived(stdin), b""))
+        data = b"".join(iter(lambda: _read_available(stdin), b""))
         if not data:
-            raise ConfigError('standard input is empty, or closed; give what to send as a word, or "" for nothing.')
+            raise ConfigError('standard input is empty, or closed; give the payload as an argument, or "" for none.')
         return _decoded(data, is_hex=is_hex, where="standard input")
     return _decoded(os.fsencode(word), is_hex=is_hex, where=repr(word))
 
 
 def check_no_word(word: str | None) -> None:
-    """Raises ``ConfigError`` if ``--lines`` has a word beside it."""
+    """Raise ``ConfigError`` if a payload argument was given together with ``--lines``."""
     if word is not None:
         raise ConfigError(f"--lines reads standard input, and {word!r} is given too; give one of the two.")
 
 
 async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
-    """The lines of standard input without their ends, as many at a time as have arrived; an empty one is empty bytes.
+    """Yield the lines of standard input in batches as they arrive, without line endings. Empty lines are kept.
 
-    Raises ``ConfigError`` naming the line that is no hexadecimal and should be, behind those that came before it.
+    Raises:
+        ConfigError: ``is_hex`` is set and a line is not hexadecimal. The lines before it are yielded first.
     """
     import trio
 
     stdin, count, rest = _stdin(), 0, b""
-    while chunk := await trio.to_thread.run_sync(_arrived, stdin, abandon_on_cancel=True):
+    while chunk := await trio.to_thread.run_sync(_read_available, stdin, abandon_on_cancel=True):
         *whole, rest = (rest + chunk).split(b"\n")
         for group in _groups(whole, count, is_hex=is_hex):
             yield group
@@ -61,7 +63,7 @@ async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
 
 
 def _groups(lines: list[bytes], before: int, *, is_hex: bool) -> Iterator[list[bytes]]:
-    """What the lines mean, up to one that means nothing; ``before``: how many there were."""
+    """Yield the decoded ``lines`` as one batch, raising after it at an invalid one. ``before`` counts earlier lines."""
     group: list[bytes] = []
     try:
         for number, line in enumerate(lines, before + 1):
@@ -70,7 +72,7 @@ def _groups(lines: list[bytes], before: int, *, is_hex: bool) -> Iterator[list[b
         if group:
             yield group
         if before or group:
-            error.add_note("the lines before it were sent, and nothing from there on.")
+            error.add_note("the lines before it were sent; this line and later ones were not.")
         raise
     if group:
         yield group
@@ -82,9 +84,8 @@ def _stdin() -> int:
     return sys.stdin.fileno()
 
 
-def _arrived(stdin: int) -> bytes:
-    """What has come, as soon as something has; nothing at its end. Some programs leave it so that reading does not
-    wait."""
+def _read_available(stdin: int) -> bytes:
+    """Read the next available bytes from ``stdin``, or b"" at EOF. Wait even if the descriptor is non-blocking."""
     while True:
         try:
             return os.read(stdin, CHUNK_BYTES)
@@ -102,7 +103,7 @@ def _decoded(data: bytes, *, is_hex: bool, where: str) -> bytes:
 
 
 def shown(data: bytes, *, is_hex: bool) -> str:
-    """An answer on one line: as text if it is text that a terminal can show as it is, otherwise ``0x`` and digits."""
+    """Format a reply on one line: as text if it is printable, and otherwise as ``0x`` and hex digits."""
     if is_hex:
         return data.hex()
     text = as_text(data)
@@ -110,7 +111,7 @@ def shown(data: bytes, *, is_hex: bool) -> str:
 
 
 def fields(data: bytes) -> dict[str, Any]:
-    """An answer for ``--json``: its bytes in hexadecimal, and the text they are or null."""
+    """Return a reply's ``--json`` fields: the bytes in hex, and the text, which is None unless they are UTF-8."""
     return {"reply": data.hex(), "text": as_text(data)}
 
 

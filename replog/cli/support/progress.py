@@ -1,4 +1,4 @@
-"""How far a long piece of work is: a bar on a terminal, a line now and then elsewhere; on stderr, beside any data."""
+"""Show the progress of a long operation on stderr: a bar on a terminal, and periodic lines otherwise."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _MIB = 2**20
 
 @contextmanager
 def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
-    """Gives a function that takes how many bytes are done, and of how many."""
+    """Yield a progress callback that takes the number of bytes done and the total. ``what`` labels the output."""
     console = stderr_console()
     if not console.is_terminal:
         yield _lines(what)
@@ -28,12 +28,12 @@ def bytes_progress(what: str) -> Iterator[Callable[[int, int], None]]:
 
 
 def _lines(what: str) -> Callable[[int, int], None]:
-    told_at_s = time.monotonic()
+    printed_at_s = time.monotonic()
 
-    def tell(done: int, total: int) -> None:
-        nonlocal told_at_s
-        if time.monotonic() >= told_at_s + _LINE_EVERY_S:
-            told_at_s = time.monotonic()
+    def report(done: int, total: int) -> None:
+        nonlocal printed_at_s
+        if time.monotonic() >= printed_at_s + _LINE_EVERY_S:
+            printed_at_s = time.monotonic()
             note(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB")
 
-    return tell
+    return report

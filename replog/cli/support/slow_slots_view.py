@@ -1,4 +1,4 @@
-"""``replog status --slow``: the slowest slots of the last minutes, and where their time went. No contents."""
+"""``replog status --slow``: list the slowest recent slots with a latency breakdown, without their contents."""
 
 from __future__ import annotations
 
@@ -20,24 +20,25 @@ if TYPE_CHECKING:
     from replog.wire.status import SlowSlot
 
 SHOWN = 20
-_GIVEN_UP = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
-"""On a narrow terminal, in this order; ``--json`` has them all."""
+_DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
+"""The columns to drop on a narrow terminal, in order. ``--json`` always includes them."""
 
 
-def answered(sight: ClusterObservation) -> ClusterObservation:
-    """The same. Raises ``Unavailable`` if nobody has answered."""
-    if not sight.statuses:
-        error = Unavailable(f"no node says anything of itself: {sight.report.summary}.")
-        for step in sight.report.next_steps:
+def answered(observation: ClusterObservation) -> ClusterObservation:
+    """Return ``observation`` unchanged, or raise ``Unavailable`` if no node responded."""
+    if not observation.statuses:
+        error = Unavailable(f"no node returned its status: {observation.report.summary}.")
+        for step in observation.report.next_steps:
             error.add_note(step)
         raise error
-    return sight
+    return observation
 
 
 def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) -> ExitCode:
-    """Ask every node for the slots that it has proposed; print the slowest first.
+    """Fetch the slowest slots that each node has proposed, and print them, slowest first.
 
-    Raises ``Unavailable``.
+    Raises:
+        Unavailable: No node responded.
     """
 
     async def ask() -> ClusterObservation:
@@ -55,12 +56,12 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
 
 
 def _table(slots: list[SlowSlot], *, width: int) -> Table:
-    """With those of the columns that fit."""
+    """Build the table of slow slots, using the columns that fit in ``width``."""
     rows = [_cells(slot) for slot in slots]
     widths = {heading: max(len(heading), *(len(row[heading]) for row in rows)) for heading in rows[0]}
     if not any(slot.trace for slot in slots):
         del widths["TRACE"]
-    for heading in _GIVEN_UP:
+    for heading in _DROP_ORDER:
         if sum(widths.values()) + 2 * (len(widths) - 1) > width:
             del widths[heading]
     table = new_table(*widths, right=set(widths) - {"TIME UTC", "DECISIVE", "TRACE"})

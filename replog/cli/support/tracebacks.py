@@ -13,7 +13,7 @@ _FRAME_LINE: Final = re.compile(r'  File "(.+)", line (\d+), in .+')
 
 
 class TracebackReader:
-    """Follows the log files in a folder. It skips what they contain when the reader is created."""
+    """Follows the log files in a directory, skipping what they already contain when the reader is created."""
 
     def __init__(self, folder: Path | None) -> None:
         self._offsets = {path.name: path.lstat().st_size for path in folder.glob("*.log")} if folder else {}

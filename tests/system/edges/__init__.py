@@ -1,1 +1,1 @@
-"""Hostile names, arguments, environments, descriptors, disks and streams, against the real commands: ``make edges``."""
+"""Test the real commands with bad names, arguments, environments, descriptors, disks and streams (``make edges``)."""

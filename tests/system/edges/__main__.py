@@ -1,4 +1,4 @@
-"""``make edges``: the whole matrix, each row with its exit code and sentence; ends with 1 if one of them is wrong."""
+"""``make edges``: run every row of the matrix and print its exit code and message. Exit with 1 if a row fails."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def main() -> int:
 
 
 def _ended(rows: list[Row]) -> Iterator[Ended]:
-    """Each row as it ends, beside a shop; several run at once, and most of them wait rather than work."""
+    """Start a shop cluster, run the rows concurrently (they mostly wait), and yield their results in order."""
     with ExitStack() as stack:
         folder = Path(
             stack.enter_context(tempfile.TemporaryDirectory(prefix="replog-edges-", ignore_cleanup_errors=True))

@@ -1,7 +1,7 @@
-"""The matrix: what each command is given that it can't have wanted.
+"""The matrix of edge cases: invalid input and hostile conditions for each command.
 
-In words and variables ``{T}`` is the folder of ``stage.template``, which has a formatted directory, its configuration
-and some files that are not what they are called. Every row runs in an empty folder of its own.
+In arguments and variables, ``{T}`` stands for the fixture directory that ``stage.template`` creates. Every row runs in
+its own empty directory.
 """
 
 from __future__ import annotations
@@ -58,20 +58,19 @@ NOBODY = ("--endpoints", "127.0.0.1:9", *QUICK)
 AWAY = NOBODY[:2]
 """For commands that take no time limit."""
 NOTHING = ("--state-machine", "nowhere:Nothing")
-"""So that no node starts where the rest is right."""
+"""A state machine that does not exist, so that no node starts even if the other arguments are valid."""
 MEMBER = ("--node", "n1", "--member", "n1=127.0.0.1:7101")
 
 
 @attrs.frozen
 class Row:
-    """One command, and how it is started.
+    """One test case: a command and the conditions that it runs under.
 
-    Parameters
-    ----------
-    start: a shell's words around it; ``"$@"`` is the command.
-    is_told: whether stderr is read, so that there must be a sentence where the command did not succeed.
-    codes: with which it may end; none named: with any but 1, which means a defect.
-    is_served: a shop runs at REPLOG_ENDPOINTS.
+    Attributes:
+        start: The shell script that starts the command, which is ``"$@"``.
+        is_told: Whether stderr is captured, in which case a failed command must print a message.
+        codes: The allowed exit codes. If empty, any ``ExitCode`` except 1 (a bug) is allowed.
+        is_served: Whether the command needs a running shop at REPLOG_ENDPOINTS.
     """
 
     area: str
@@ -85,7 +84,7 @@ class Row:
 
     @property
     def is_plain(self) -> bool:
-        """Whether only its words are odd."""
+        """Whether the row varies only the arguments, and so needs no special shell or environment."""
         return self.start == 'exec "$@"' and not self.variables
 
 
@@ -169,7 +168,7 @@ NAMED: Sequence[tuple[str, ...]] = (
 
 
 def given(words: Sequence[str], value: str) -> tuple[str, ...]:
-    """The words with the value in its places; as a word of its own it may not be an option."""
+    """Substitute ``value`` for each ``@``. Attach a value that starts with a dash to its option with ``=``."""
     joined: list[str] = []
     for word in words:
         if word == "@" and value.startswith("-") and joined and joined[-1].startswith("--"):
@@ -186,7 +185,7 @@ def name_rows() -> Iterator[Row]:
 
 
 def shop_rows() -> Iterator[Row]:
-    """What is stored is told again in every list and sentence."""
+    """Yield rows that store hostile names in the shop and then print them in lists and messages."""
     for what, name in BAD_NAMES.items():
         told = f"shop: a product and a customer called so: {what}"
         yield Row("name", told, ("shop", "product", "put", "tea", f"--name={name}", "--price", "2.50"), is_served=True)
@@ -236,7 +235,7 @@ NUMBERED: Sequence[tuple[tuple[str, ...], tuple[str, ...]]] = (
     (("bench", "throughput", "--seconds=@", "--systems", "none"), ()),
     (("bench", "compare", "--clients=@", "--systems", "none"), ()),
 )
-"""Commands with a number, and the numbers that would make them run on."""
+"""Commands with a numeric argument, each with the values to skip because the command would keep running."""
 
 
 def argument_rows() -> Iterator[Row]:
@@ -301,7 +300,7 @@ USUAL: Mapping[str, tuple[str, ...]] = {
     "shop load": ("shop", "load", *QUICK),
     "bench plot": ("bench", "plot", "--results", "."),
 }
-"""One of each kind of command, in circumstances that are not."""
+"""One valid command of each kind, to run under unusual conditions."""
 
 
 def environment_rows() -> Iterator[Row]:
@@ -353,7 +352,7 @@ PLACES: Mapping[str, str] = {
     "may not be written": "mkdir d; chmod 500 . d; # plain",
 }
 PLAIN = "setpriv --bounding-set -dac_override,-dac_read_search"
-"""root without what makes it root; what is not root needs no such thing."""
+"""A prefix that drops root's ability to bypass file permissions."""
 
 
 def disk_rows() -> Iterator[Row]:
@@ -376,7 +375,7 @@ def disk_rows() -> Iterator[Row]:
         start = f'{prepare.removesuffix("; # plain")}; exec {PLAIN if is_plain else ""} "$@"'
         for words in commands:
             reads_it = words[-1] == "d" or words[1] == "load"
-            if what != "a pipe" or not reads_it:  # whoever reads one waits for its other end
+            if what != "a pipe" or not reads_it:  # reading a FIFO would block until it has a writer
                 yield Row("disk", f"{' '.join(words)}: {what}", words, start=start)
     for name in ("bom", "utf16", "zeros", "lines", "nested", "wide"):
         for words in (

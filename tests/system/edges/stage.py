@@ -1,4 +1,4 @@
-"""Where rows run, and what is wrong with how one ended."""
+"""Run a row of the edge-case matrix in a temporary directory, and check its exit code and output."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SENTENCE = re.compile('^ *"?(error|refused|problem|stopped|next|not audited|dam
 
 @attrs.frozen
 class Ended:
-    """How a row ended; ``fault`` is empty if that was right."""
+    """The result of a row. ``fault`` describes the failure, and is empty if the row passed."""
 
     row: Row
     code: int
@@ -40,7 +40,7 @@ class Ended:
 
 
 def template(folder: Path) -> Path:
-    """A formatted directory, its configuration, and files that are not what they are called."""
+    """Create the shared fixtures: a formatted data directory, its configuration, and some malformed files."""
     format_directory(folder / "good", node="n1", members=["n1"], cluster="edges")
     settings = 'members = {n1 = "127.0.0.1:7101"}\nstate_machine = "shop_sm:Shop"\n'
     (folder / "good.toml").write_text(f'data_dir = "{folder}/good"\n{settings}')
@@ -56,12 +56,11 @@ def template(folder: Path) -> Path:
 
 
 def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: WarmStart | None = None) -> Ended:
-    """Run it in a new folder inside ``folder``.
+    """Run ``row`` in a new directory inside ``folder``.
 
-    Parameters
-    ----------
-    served: the endpoints of a shop.
-    warm: runs what need not start an interpreter of its own.
+    Args:
+        served: The endpoints of a running shop cluster.
+        warm: A fork server for rows that do not need a fresh interpreter.
     """
     place = Path(tempfile.mkdtemp(dir=folder))
     words = [word.replace("{T}", str(templates)) for word in row.words]
@@ -77,7 +76,7 @@ def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: War
 
 
 def _run_cold(start: str, words: list[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, bytes, bytes]:
-    """In an interpreter of its own, as a shell starts it."""
+    """Run the command through a shell, in a fresh interpreter."""
     command = [sys.executable, "-P", "-m", MODULES[words[0]], *words[1:]]  # as the installed command finds modules
     shell = ["/bin/sh", "-c", start, "sh", *command]
     try:
@@ -90,7 +89,7 @@ def _run_cold(start: str, words: list[str], folder: Path, variables: Mapping[str
 
 
 def _environment(variables: Mapping[str, str], endpoints: str) -> dict[str, str]:
-    """This one's, without what the rows are about; the tree that is tested comes first."""
+    """Return this process's environment without the variables under test, and with the tested tree on PYTHONPATH."""
     kept = {name: text for name, text in os.environ.items() if not name.startswith(("REPLOG_", "PYTHON", "COLUMNS"))}
     own = {
         "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),

@@ -1,4 +1,4 @@
-"""A short part of ``make edges``: of each area the rows that were wrong once, against the real commands."""
+"""A quick subset of ``make edges``, with regression rows from each area."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("row", list(chosen()), ids=lambda row: row.what)
 def test_a_command_says_what_is_wrong(row: Row, templates: Path, tmp_path: Path) -> None:
-    """A sentence and a code of the table, whatever it is given and wherever it runs; never a defect."""
+    """The command prints a message and exits with a documented code, without a traceback."""
     ended = run_row(row, templates, tmp_path)
     assert not ended.fault, f"{ended.fault}: {ended.sentence}"
 
 
 def test_a_defect_is_told() -> None:
-    """The matrix itself finds one."""
+    """The matrix's checker detects bad exit codes, missing messages, tracebacks and control characters."""
     from .stage import _fault
 
     row = Row("name", "", ("replog", "status"))
@@ -62,7 +62,7 @@ def test_a_defect_is_told() -> None:
         (120, "", "error: x"),
         (3, "", ""),
         (3, "", "Traceback (most recent call last):\nerror: x"),
-        (2, "", "error: this is a defect of the program, not of what you asked for."),
+        (2, "", "error: this is a defect of the program, not a mistake in your command."),
         (0, "\x1b]0;title\x07", ""),
         (2, "", "error: \x1b[2Jgone"),
     ):

@@ -1,8 +1,8 @@
-"""Runs commands in children of a process that has imported already what they import: starting one costs a third.
+"""A fork server that has the commands' imports preloaded, which cuts their startup cost to a third.
 
-A row whose environment or descriptors are its point starts an interpreter of its own instead (``Row.is_plain``).
+Rows that test the environment or file descriptors start a fresh interpreter instead (see ``Row.is_plain``).
 
-A request is a line of JSON on stdin, its answer the exit code on stdout.
+The server reads one JSON request per line from stdin and writes each exit code to stdout.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ IMPORTED = (
 
 
 class WarmStart:
-    """A process that is ready to become any command."""
+    """A handle to a fork server process that runs one command at a time."""
 
     def __init__(self, timeout_s: int) -> None:
         self._timeout_s = timeout_s
@@ -46,10 +46,10 @@ class WarmStart:
     def run(
         self, module: str, words: Sequence[str], folder: Path, variables: Mapping[str, str]
     ) -> tuple[int, bytes, bytes]:
-        """Like ``python -m MODULE WORDS`` in ``folder``.
+        """Run the equivalent of ``python -m MODULE WORDS`` in ``folder``.
 
-        Returns its exit code, or the negated number of the signal that ended it (an alarm, if it ran on), and what it
-        wrote to stdout and stderr.
+        Returns:
+            The exit code or the negated signal number (SIGALRM on timeout), then stdout and stderr.
         """
         assert self._process.stdin is not None
         assert self._process.stdout is not None

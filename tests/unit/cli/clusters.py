@@ -1,4 +1,4 @@
-"""Clusters as their nodes describe them, for tests of what is said about them."""
+"""Build ``MemberReport`` values for tests of the status views."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ CLUSTER = "e4c1" + "0" * 26 + "9a"
 
 
 def up(node: int, **changes: Any) -> MemberReport:
-    """A voter at work; node 1 leads."""
+    """Return the report of a healthy voter, with ``changes`` applied. Node 1 is the leader."""
     fields: dict[str, Any] = {
         "node": f"n{node}",
         "address": f"10.0.0.{node}:7101",
@@ -30,5 +30,5 @@ def up(node: int, **changes: Any) -> MemberReport:
 
 
 def down(node: int, problem: str = "refused") -> MemberReport:
-    """A voter that did not answer."""
+    """Return the report of a voter that did not respond."""
     return MemberReport(node=f"n{node}", address=f"10.0.0.{node}:7101", up=False, problem=problem)

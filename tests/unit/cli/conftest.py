@@ -1,4 +1,4 @@
-"""Running the command as a person would, without a process each time."""
+"""A fixture that runs the ``replog`` command in the test's own process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from replog.cli_kit import run
 
 @attrs.frozen
 class Done:
-    """What a finished command left behind."""
+    """The exit code, stdout and stderr of a finished command."""
 
     code: int
     out: str
@@ -33,7 +33,7 @@ Replog = Callable[..., Done]
 
 @pytest.fixture
 def replog(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Replog:
-    """Runs ``replog`` with the given words, in this process, away from the environment's own settings."""
+    """Return a function that runs ``replog`` in this process, with the user's environment settings removed."""
     for name in ("REPLOG_ENDPOINTS", "REPLOG_TLS", "REPLOG_LOG_LEVEL", "REPLOG_LOG_FORMAT", "COLUMNS"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr("sys.argv", ["replog"])

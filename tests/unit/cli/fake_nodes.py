@@ -1,4 +1,4 @@
-"""Nodes that speak the real frames over real loopback sockets and remember nothing: for tests of who asks them."""
+"""Fake nodes that speak the real wire protocol on loopback and return canned replies, for testing commands."""
 
 from __future__ import annotations
 
@@ -40,14 +40,13 @@ from .clusters import CLUSTER
 
 
 class FakeNode:
-    """One node; tests set what it says.
+    """A fake node whose replies the test controls.
 
-    Parameters
-    ----------
-    status: changes to an ordinary status; read when it is asked.
-    on_asked: called before that.
-    mood: ``answers``, ``hangs`` (accepts and says nothing), ``refuses`` (a welcome with a refusal), ``hangs_up``
-        (closes at once), ``resets`` (dies with the connection open) or ``babbles`` (sends bytes that are no frame).
+    Attributes:
+        status: Overrides for the default status, read on each status request.
+        on_asked: Called before each status reply.
+        mood: ``answers``, ``hangs`` (accepts but never replies), ``refuses`` (rejects the handshake), ``hangs_up``
+            (closes immediately), ``resets`` (sends a TCP reset) or ``babbles`` (sends bytes that are not a frame).
     """
 
     def __init__(self, number: int) -> None:
@@ -81,7 +80,7 @@ class FakeNode:
         return node_name(self.number)
 
     def stop(self) -> None:
-        """From here on its address refuses connections."""
+        """Stop the server, so that its address refuses connections."""
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()
@@ -144,7 +143,7 @@ class FakeNode:
                 yield Pong(number)
 
     def report(self) -> NodeStatus:
-        """What it says of itself."""
+        """Return the status that this node reports."""
         fields: dict[str, Any] = {
             "node": self.name,
             "cluster_id": self.cluster,
@@ -166,7 +165,7 @@ class FakeNode:
 
 @contextmanager
 def fake_cluster(count: int) -> Iterator[Sequence[FakeNode]]:
-    """Nodes that know of each other; node 1 leads."""
+    """Run ``count`` fake nodes that list each other as members. Node 1 is the leader."""
     nodes = [FakeNode(number) for number in range(1, count + 1)]
     members = {node.number: node.address for node in nodes}
     try:

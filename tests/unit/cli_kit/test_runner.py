@@ -45,7 +45,7 @@ def test_an_error_is_a_sentence_and_a_next_step_without_traceback(capsys: pytest
     assert output.out == ""
     assert output.err.splitlines() == [
         "error: 1 of 3 replicas reachable, 2 needed.",
-        "next:  replog status says which nodes are up; the command may be sent again as it was.",
+        "next:  run `replog status` to see which nodes are up; it is safe to retry the command.",
     ]
 
 
@@ -171,11 +171,11 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
         (["status", "--endpoints", "nonsense"], "'nonsense' is no host:port"),
         (["status", "--timeout", "-1"], "'-1' is no time"),
         (["status", "--timeout", "nan"], "'nan' is no time"),
-        (["dev", "--replicas", "0.6"], "'0.6' is no whole number"),
-        (["sim", "--seeds", "1", "--jobs", "1e3"], "'1e3' is no whole number"),
+        (["dev", "--replicas", "0.6"], "'0.6' is not a whole number"),
+        (["sim", "--seeds", "1", "--jobs", "1e3"], "'1e3' is not a whole number"),
         (["sim", "--seeds", "9:3"], "'9:3' is empty"),
-        (["submit", "reserve", "12A"], "'12A' is one word too many; put in quotes what belongs together"),
-        (["submit", "--", "-5", "--timeout", "3"], "--timeout stands behind --, where no options are"),
+        (["submit", "reserve", "12A"], "unexpected argument '12A'; put quotes around an argument that contains spaces"),
+        (["submit", "--", "-5", "--timeout", "3"], "--timeout comes after --, which ends the options"),
         (["submit", "--timeuot", "3", "--", "-5"], "Unknown option: --timeuot. Did you mean --timeout?"),
         (["init", "d", "--node", "n1"], "--member"),
         (["init", "d", "--node", "n4", "--member", "n1=h:1"], "--member n4=host:port"),
@@ -262,7 +262,7 @@ def test_bytes_that_are_no_text_are_a_mistake_of_the_caller(
         "a\udcff".encode()
     raised = ExceptionGroup("tasks", [caught.value]) if is_grouped else caught.value
     assert run(raising(raised), []) == ExitCode.USAGE
-    assert "error: 'a\\udcff' is no text: its bytes are no UTF-8. Type it anew." in capsys.readouterr().err
+    assert "error: 'a\\udcff' is not valid UTF-8; type it again." in capsys.readouterr().err
 
 
 def test_text_that_an_encoding_lacks_is_a_defect(capsys: pytest.CaptureFixture[str]) -> None:

@@ -66,7 +66,7 @@ import time, trio
 from replog.cli_kit import stopping
 from replog.cli_kit.signals import stopped_by_signals
 from replog.command_start import end_at_once
-stopping.ONE_WISH_S = 0.0
+stopping.DEBOUNCE_S = 0.0
 async def main():
     with stopped_by_signals(next_one=end_at_once):
         print("hangs", flush=True)

@@ -58,7 +58,7 @@ def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
     certs = tmp_path / "certs"
     assert replog("cert", "ca", certs, "--cluster", "shop", "--days", "5").code == 0
     done = replog("cert", "node", certs, "n1")
-    assert "the authority ends in 4 days, and these with it" in done.err
+    assert "the CA expires in 4 days, and so do these" in done.err
     (row,) = replog("cert", "list", certs, "--json").fields["certificates"]
     assert row["days_left"] == 4
     late = forge(certs, "late", "replog://shop/node/n2", valid_until=300 * DAY)
@@ -129,9 +129,9 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
         (("node", "certs", "ops"), "is no node"),
         (("client", "certs", "n7"), "is no name for a client"),
         (("client", "certs", "../x"), "is no name"),
-        (("client", "certs"), "name somebody"),
+        (("client", "certs"), "give at least one name"),
         (("renew", "certs", "nobody"), "no such certificate"),
-        (("ca", "certs"), "say one of --cluster"),
+        (("ca", "certs"), "give exactly one of --cluster"),
         (("node", "elsewhere", "n1"), "holds no authority"),
         (("node", "certs", "n1", "--days", "0"), "--days 0"),
         (("node", "certs", "n99999999999"), "is no node"),

@@ -64,7 +64,7 @@ def test_a_refusal_comes_with_its_reason(replog: Replog) -> None:
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address)
         assert len(asked(nodes[0])) == 1
     assert done.code == 4
-    assert "n1 does not hand over: n2 is not a voter of this cluster." in done.err
+    assert "n1 refused to transfer leadership: n2 is not a voter of this cluster." in done.err
 
 
 def test_what_may_pass_is_waited_for(replog: Replog) -> None:
@@ -88,7 +88,7 @@ def test_what_does_not_pass_in_time_is_a_refusal(replog: Replog) -> None:
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
         assert len(asked(nodes[0])) > 1
     assert done.code == 4
-    assert "n1 does not hand over: n2 has not answered lately." in done.err
+    assert "n1 refused to transfer leadership: n2 has not answered lately." in done.err
 
 
 def test_who_leads_no_more_names_the_one_to_ask(replog: Replog) -> None:
@@ -131,7 +131,7 @@ def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
         nodes[0].on_transfer = lambda _request: NotLeader(NodeId(0), "")
         done = replog("leader", "transfer", "n3", "--endpoints", nodes[0].address, "--timeout", "0.3")
     assert done.code == 3
-    assert "leadership moved while it was asked for, and n1 does not lead; try again." in done.err
+    assert "the leader changed during the request, and n1 does not lead; try again." in done.err
 
 
 def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
@@ -139,7 +139,7 @@ def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n7", "--endpoints", nodes[0].address)
     assert done.code == 2
-    assert "n7 is no voter of this cluster; its voters are n1, n2, n3." in done.err
+    assert "n7 is not a voter of this cluster; its voters are n1, n2, n3." in done.err
 
 
 def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
@@ -148,7 +148,7 @@ def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
         nodes[1].mood = nodes[2].mood = "hangs_up"
         done = replog("leader", "transfer", "--endpoints", nodes[0].address)
     assert done.code == 3
-    assert "nobody leads, so nobody can hand over: 1 of 3 voters up, 2 needed" in done.err
+    assert "cannot transfer leadership, because there is no leader: 1 of 3 voters up, 2 needed" in done.err
 
 
 def test_a_hand_over_that_is_not_seen_to_end_is_no_success(replog: Replog) -> None:

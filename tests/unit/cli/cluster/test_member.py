@@ -102,7 +102,7 @@ def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
 def test_a_version_that_never_was_is_refused(replog: Replog, version: int) -> None:
     """0 is what a script has that could not read the version: it must not mean any."""
     done = replog("member", "remove", "n1", f"--if-version={version}", "--endpoints", "127.0.0.1:9")
-    assert (done.code, "versions count from 1" in done.err) == (2, True)
+    assert (done.code, "--if-version must be at least 1" in done.err) == (2, True)
 
 
 def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str]) -> None:
@@ -127,7 +127,7 @@ def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
     """A mistyped one would take the whole time."""
     with fake_cluster(3) as nodes:
         done = replog("member", "wait", "n33", "--endpoints", nodes[0].address)
-    assert (done.code, "n33 is no member" in done.err) == (4, True)
+    assert (done.code, "n33 is not a member" in done.err) == (4, True)
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("nursery", [KeyboardInterrupt()])])
@@ -135,12 +135,12 @@ def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, caps
     """Inside a nursery it is wrapped."""
     with pytest.raises(type(error)), _resumable():
         raise error
-    assert "the same command goes on" in capsys.readouterr().err
+    assert "run the same command again" in capsys.readouterr().err
 
 
 def test_a_node_that_finds_no_quorum_to_rejoin_is_told_what_else_there_is(replog: Replog) -> None:
     """The others may have lost their votes with it."""
     done = replog("rejoin", "n1", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
     assert done.code == 3
-    assert "takes a quorum of the other nodes" in done.err
+    assert "needs a quorum of the other nodes" in done.err
     assert "`replog recover survey`" in done.err

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog.backup.segment_file import SegmentWriter
-from replog.cli.data.archive import _tell
+from replog.cli.data.archive import _print_segment
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock
 from tests.unit.cli.conftest import Replog
@@ -34,7 +34,7 @@ def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
 def test_a_folder_without_an_archive_is_not_intact(replog: Replog, tmp_path: Path) -> None:
     """Whoever checks the wrong folder each night must hear of it."""
     done = replog("archive", tmp_path, "--check")
-    assert (done.code, "name the folder of an archive" in done.err) == (4, True)
+    assert (done.code, "has no segments; give a directory" in done.err) == (4, True)
 
 
 def test_it_goes_on_where_nobody_hears_it(
@@ -47,6 +47,6 @@ def test_it_goes_on_where_nobody_hears_it(
     with Path("/dev/full").open("w", encoding="utf-8") as full:
         monkeypatch.setattr("sys.stdout", full)
         for is_json in (False, True):
-            _tell(segment, is_json=is_json)
+            _print_segment(segment, is_json=is_json)
         monkeypatch.undo()
-    assert capsys.readouterr().err.count("stdout takes no answer") == 1
+    assert capsys.readouterr().err.count("the result could not be written to stdout") == 1

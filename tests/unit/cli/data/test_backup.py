@@ -108,7 +108,10 @@ def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, qui
         (["--cluster", "abc"], "32 hexadecimal digits"),
         (["--slot", "9"], "--archive"),
         (["--archive", "."], "--state-machine"),
-        (["--time", "soon", "--archive", ".", "--state-machine", "tests.unit.node.machines:Ledger"], "is no time"),
+        (
+            ["--time", "soon", "--archive", ".", "--state-machine", "tests.unit.node.machines:Ledger"],
+            "is not a valid time",
+        ),
     ],
 )
 def test_what_does_not_fit_together_is_refused(

@@ -28,7 +28,7 @@ def test_commands_that_fail_are_told(
         done = replog("recover", word, plan, new, "--config", config)
         assert done.code == 0, done.err
         assert f"{failed} of 4 commands failed in the state machine" in done.out
-        assert ("another version of it" in done.err) == bool(failed)
+        assert ("another state machine or version" in done.err) == bool(failed)
     assert done.out.splitlines()[-1].startswith(verdict)
     fields = replog("recover", "verify", plan, new, "--config", config, "--json").fields
     assert (fields["replayed"]["commands"], fields["replayed"]["failed"]) == (4, failed)

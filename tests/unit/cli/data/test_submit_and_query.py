@@ -162,7 +162,7 @@ def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
     done = replog("submit", "--lines", "--hex")
     assert (done.code, done.out) == (2, "3a00\n")
     assert "line 2 is not hexadecimal" in done.err
-    assert "the lines before it were sent, and nothing from there on" in done.err
+    assert "the lines before it were sent; this line and later ones were not" in done.err
     stdin(b"foo\n01\n")
     done = replog("submit", "--lines", "--hex")
     assert (done.code, done.out) == (2, "")

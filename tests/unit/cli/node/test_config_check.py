@@ -93,7 +93,7 @@ def test_a_wrong_setting_ends_with_two(replog: Replog, file: Path) -> None:
     write(file, "[paxos]", "hartbeat_interval_s = 1")
     done = replog("config", "check", file, "--json")
     assert (done.code, done.fields["error"]["kind"]) == (2, "ConfigError")
-    assert "[paxos] hartbeat_interval_s is no setting; did you mean heartbeat_interval_s?" in done.err
+    assert "[paxos] hartbeat_interval_s is not a setting; did you mean heartbeat_interval_s?" in done.err
 
 
 def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> None:
@@ -115,7 +115,7 @@ def test_other_sessions_than_those_in_force_are_suspicious(replog: Replog, file:
     life.store.close()
     write(file, "[sessions]", "sessions_max = 20000", "digest_interval_slots = 32")
     (warning,) = warnings(replog, file)
-    assert warning.startswith("[sessions] sessions_max is 20,000 here, and the cluster runs under 10,000")
+    assert warning.startswith("[sessions] sessions_max is 20,000 here, but the cluster uses 10,000")
     write(file)
     assert warnings(replog, file) == []
 
@@ -159,7 +159,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
     assert problem.startswith("members has no address of n2, n3, nor has the log in ")
-    assert "members names n4, n5, which this node has not heard of" in warnings(replog, file)[0]
+    assert "members names n4, n5, unknown to this node" in warnings(replog, file)[0]
 
 
 def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file: Path) -> None:
@@ -199,14 +199,14 @@ def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: 
     even, local, variable = warnings(replog, file)
     assert even == "2 members survive no more failures than 1 would; use an odd number."
     assert "n1 can be reached from its own machine only" in local
-    assert variable == "the variable REPLOG_PAXOS_WINDOW_SLOT is no setting; did you mean REPLOG_PAXOS_WINDOW_SLOTS?"
+    assert variable == "the variable REPLOG_PAXOS_WINDOW_SLOT is not a setting; did you mean REPLOG_PAXOS_WINDOW_SLOTS?"
 
 
 def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: Replog, file: Path) -> None:
     """Where one is missing, backups are refused from then on, and nothing else looks wrong."""
     write(file, "[access]", '"client/shop-*" = ["read"]')
     format_for(replog, file, "n1", "n2", "n3")
-    advised = warnings(replog, file)[0].partition("say anonymous = ")[2].partition(", or less")[0]
+    advised = warnings(replog, file)[0].partition("set anonymous = ")[2].partition(", or fewer roles")[0]
     assert set(json.loads(advised)) == USUAL_RULES["anonymous"]
 
 
@@ -215,7 +215,7 @@ def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
     write(file, "[log]", f"reserve_bytes = {2**53}")
     format_for(replog, file, "n1", "n2", "n3")
     (said,) = warnings(replog, file)
-    assert "a node takes no commands; make room, or lower it" in said
+    assert "a node rejects commands; free some space, or lower it" in said
 
 
 def test_the_room_is_that_of_the_log(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -308,7 +308,7 @@ def test_a_resolver_that_hangs_holds_nobody_up(
         (warning,) = warnings(replog, file)
     finally:
         resolver.set()
-    assert warning.startswith("n2 can't be reached at slow.test:7101 from here: its name was not looked up within")
+    assert warning.startswith("n2 can't be reached at slow.test:7101 from here: the DNS lookup timed out after")
 
 
 def test_a_directory_that_may_not_be_read_is_a_problem(

@@ -120,7 +120,7 @@ def test_a_cluster_starts_loses_a_replica_gets_it_back_and_ends(replog: Replog, 
         log_path = Path(first["folder"]) / f"{first['leader']}.log"
         assert killed["verdict"] == "degraded"
         assert killed["remarks"] == [
-            f"{first['leader']} has ended (SIGKILL); it is started again 5 s after that; its log: {log_path}"
+            f"{first['leader']} has exited (SIGKILL); it restarts after 5 s; its log: {log_path}"
         ]
         again = cluster.wait_until(healthy)
         assert again["pids"][first["leader"]] != first["pids"][first["leader"]]
@@ -167,7 +167,7 @@ def test_replicas_join_and_leave_while_it_runs(replog: Replog, tmp_path: Path) -
         wait_gone([pid for name, pid in grown["pids"].items() if name not in alone["pids"]])
         cluster.press("-")
         told = cluster.wait_until(lambda fields: fields["remarks"])
-        assert told["remarks"] == ["-: the last replica stays; Ctrl-C ends it."]
+        assert told["remarks"] == ["-: the last replica cannot be removed; press Ctrl-C to stop it."]
         assert cluster.stop() == 0
     assert [path.name for path in tmp_path.iterdir() if path.is_dir()] == list(alone["pids"])
 
@@ -178,11 +178,11 @@ async def test_a_key_that_is_held_down_adds_no_more_than_nine() -> None:
     class Full:
         nodes = tuple(f"n{number}" for number in range(1, REPLICAS_MAX + 1))
 
-    with pytest.raises(ConfigError, match="9 replicas are as many"):
+    with pytest.raises(ConfigError, match="at most 9 replicas"):
         await _Keeper(cast("LocalCluster", Full()))._add()
 
 
-@pytest.mark.parametrize(("code", "remark"), [(-signal.SIGKILL, ""), (0, ""), (5, "n1 ends as soon as it is started")])
+@pytest.mark.parametrize(("code", "remark"), [(-signal.SIGKILL, ""), (0, ""), (5, "n1 exits on startup")])
 async def test_who_is_killed_while_it_starts_is_started_again(tmp_path: Path, code: int, remark: str) -> None:
     """One that fails of its own is left alone, and named."""
 
@@ -224,9 +224,9 @@ async def test_who_is_starting_again_has_not_ended_well(tmp_path: Path) -> None:
 
     keeper = _Keeper(cast("LocalCluster", Starting()))
     keeper._ended_at_s["n1"] = 0.0
-    assert keeper.remarks() == [f"n1 has ended (SIGKILL); it is started again 5 s after that; its log: {tmp_path}/n1"]
+    assert keeper.remarks() == [f"n1 has exited (SIGKILL); it restarts after 5 s; its log: {tmp_path}/n1"]
     await keeper._start("n1")
-    assert told == [f"n1 is starting again; its log: {tmp_path}/n1"]
+    assert told == [f"n1 is restarting; its log: {tmp_path}/n1"]
     assert keeper.remarks() == []
 
 
@@ -318,7 +318,7 @@ def test_how_a_replica_ended_is_said_in_words() -> None:
     assert [how_it_ended(code) for code in (-9, 5, 77)] == [
         "SIGKILL",
         "exit code 5: damaged",
-        "exit code 77: of its own",
+        "exit code 77: unknown",
     ]
 
 

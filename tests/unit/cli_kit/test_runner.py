@@ -169,8 +169,8 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
         (["stauts"], 'Unknown command "stauts". Did you mean "status"?'),
         (["status", "--endpionts", "a:1"], "--endpionts"),
         (["status", "--endpoints", "nonsense"], "'nonsense' is no host:port"),
-        (["status", "--timeout", "-1"], "'-1' is no time"),
-        (["status", "--timeout", "nan"], "'nan' is no time"),
+        (["status", "--timeout", "-1"], "'-1' is not a valid duration"),
+        (["status", "--timeout", "nan"], "'nan' is not a valid duration"),
         (["dev", "--replicas", "0.6"], "'0.6' is not a whole number"),
         (["sim", "--seeds", "1", "--jobs", "1e3"], "'1e3' is not a whole number"),
         (["sim", "--seeds", "9:3"], "'9:3' is empty"),
@@ -221,9 +221,9 @@ def test_help_lists_every_command_without_importing_it() -> None:
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        (["dev", "--help"], "With --json one object a line"),
-        (["leader", "transfer", "--help"], "clients find the new leader by themselves"),
-        (["config", "check", "--help"], "What is only suspicious is a warning on stderr."),
+        (["dev", "--help"], "With --json, one object is printed per line"),
+        (["leader", "transfer", "--help"], "clients find the new leader automatically"),
+        (["config", "check", "--help"], "Likely mistakes are printed as warnings on stderr."),
     ],
 )
 def test_a_command_explains_itself_in_full(replog: Replog, words: list[str], sentence: str) -> None:
@@ -349,11 +349,11 @@ def test_ctrl_c_struck_twice_is_told_once(tmp_path: Path) -> None:
     """The second one comes while the first is told."""
     text = """
 import os
-from replog.cli_kit import running
-told = running.note
+from replog.cli_kit import runner
+told = runner.note
 def app(tokens): raise KeyboardInterrupt
 def note(*parts): os.kill(os.getpid(), 2); told(*parts)
-def command(tokens): running.note = note; return running.run(app, tokens)
+def command(tokens): runner.note = note; return runner.run(app, tokens)
 """
     ended = _run_probe(tmp_path, text)
     assert (ended.returncode, ended.stderr) == (130, "stopped: interrupted\n")

@@ -63,10 +63,10 @@ def test_the_second_signal_ends_what_hangs(hang: str) -> None:
     """A command that never ends keeps the event loop from hearing the first."""
     program = f"""
 import time, trio
-from replog.cli_kit import stopping
+from replog.cli_kit import signals
 from replog.cli_kit.signals import stopped_by_signals
 from replog.command_start import end_at_once
-stopping.DEBOUNCE_S = 0.0
+signals.DEBOUNCE_S = 0.0
 async def main():
     with stopped_by_signals(next_one=end_at_once):
         print("hangs", flush=True)

@@ -118,7 +118,7 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
     """Whoever looks at all of them is told so."""
     (certs / "ops/tls.crt").write_text("junk")
     done = replog("cert", "check", certs)
-    assert (done.code, "ops/tls.crt" in done.err, "next:  make it anew" in done.err) == (2, True, True)
+    assert (done.code, "ops/tls.crt" in done.err, "next:  reissue the certificate" in done.err) == (2, True, True)
     assert replog("cert", "client", certs, "ops").code == 0
     assert replog("cert", "check", certs).code == 0
 

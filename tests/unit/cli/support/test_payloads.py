@@ -90,7 +90,7 @@ def test_no_thread_to_read_on_is_no_reason_to_send_all_again(
         raise RuntimeError("can't start new thread")
 
     Leaving(9, monkeypatch)
-    monkeypatch.setattr(payloads, "_arrived", read)
+    monkeypatch.setattr(payloads, "_read_available", read)
     done = replog("submit", "--lines")
     assert (done.code, done.out) == (6, "a\n")
     assert "can't start new thread, after the first 1 lines were done" in done.err

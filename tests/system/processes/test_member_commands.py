@@ -91,10 +91,10 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
             (["remove", "n3", "--if-version", "7"], 4, "version 1, not 7"),
             (["add", f"n4={cluster.endpoint('n1').replace('127.0.0.1', 'localhost')}"], 4, "n1 answers at localhost"),
             (["promote", "n4"], 2, "n4 is no member"),
-            (["promote"], 2, "who is to vote"),
+            (["promote"], 2, "name a learner to promote"),
             (["replace", "n1", "n2"], 2, "n2 votes already"),
             (["remove", "n9"], 2, "n9 is no member"),
-            (["set-address", "10.0.0.1:7101"], 2, "whose address"),
+            (["set-address", "10.0.0.1:7101"], 2, "has no node name"),
             (["add", "n4=nowhere"], 2, "no host:port"),
         ]
         for words, wanted, sentence in calls:
@@ -152,7 +152,7 @@ async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -
         done = await operator(*words, "--replace", "n3", "--timeout", "5")
         assert (done.code, f"does not answer at {address} (connection refused)" in done.err) == (3, True), done.err
         assert f'n4 = "{address}"' in done.err
-        assert "n4 stays a learner; `replog member remove n4` takes it out again" in done.err
+        assert "n4 stays a learner; to undo that, run `replog member remove n4`" in done.err
         config = (tmp_path / "n1.toml").read_text().replace(str(cluster.data_dir("n1")), str(tmp_path / "new"))
         (tmp_path / "new.toml").write_text(f'{config}n4 = "{address}"\n')
         async with trio.open_nursery() as nursery:
@@ -164,7 +164,7 @@ async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -
             assert (await operator.fields(*words, "--replace", "n3"))["version"] == 4
             assert (await operator.fields("member", "list"))["voters"] == ["n1", "n2", "n4"]
             late = await operator("join", str(tmp_path / "newer"), "--address", mistyped, "--replace", "n3")
-            assert (late.code, "n3 is no member any more" in late.err) == (2, True), late
+            assert (late.code, "cannot replace n3: it is no longer" in late.err) == (2, True), late
             assert not (tmp_path / "newer").exists()
             nursery.cancel_scope.cancel()
 
@@ -193,7 +193,7 @@ async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog)
         await cluster.stop("n3")
         tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
         done = await operator(*words, "--timeout", "5")
-        assert (done.code, "n4 is what n3 was" in done.err) == (3, True), done
+        assert (done.code, "n3 is now n4" in done.err) == (3, True), done
         await cluster.start("n3")
         voting = await operator.fields(*words)
         assert (voting["node"], voting["is_voter"], voting["address"]) == ("n4", True, cluster.endpoint("n3"))
@@ -211,7 +211,7 @@ async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) 
         await cluster.stop("n2")
         tamper(cluster.data_dir("n2"), flip(PROMISE_KEY))
         done = await operator(*words, "--timeout", "5")
-        assert (done.code, "n4 is what n2 was" in done.err) == (3, True), done
+        assert (done.code, "n2 is now n4" in done.err) == (3, True), done
         listed = await operator.fields("member", "list")
         assert (listed["voters"], listed["learners"]) == (["n1", "n2", "n3"], ["n4"])
         await cluster.start("n2")
@@ -229,7 +229,7 @@ async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, mo
         await cluster.stop("n3")
         tamper(cluster.data_dir("n3"), flip(PROMISE_KEY))
         told = (await operator("rejoin", str(cluster.data_dir("n3")), "--timeout", "5")).err
-        assert 0 < told.find("`replog cert node DIR n4`") < told.find("n4 is what n3 was")
+        assert 0 < told.find("`replog cert node DIR n4`") < told.find("n3 is now n4")
         assert "the configuration file that it had and n4's certificate under [tls]" in told
         told = (await operator("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--timeout", "5")).err
         assert all(word in told for word in ("`replog cert node DIR n5`", "[tls]", 'key = "n5/tls.key"')), told

@@ -248,7 +248,7 @@ def test_a_time_is_one(shop: Shop, seconds: str) -> None:
     for option in ("--pay-within-s", "--timeout"):
         told = shop(*place, f"{option}={seconds}")
         assert told.code == ExitCode.USAGE
-        assert "is no time" in told.err
+        assert "is not a valid duration" in told.err
 
 
 def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
@@ -311,7 +311,7 @@ def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
         ("product", "put", "tea", "--name", name, "--price", "1"),
     ):
         done = shop(*words)
-        assert (done.code, "is no text" in done.err) == (ExitCode.USAGE, True)
+        assert (done.code, "is not valid UTF-8" in done.err) == (ExitCode.USAGE, True)
 
 
 def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:

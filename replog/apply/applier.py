@@ -1,21 +1,15 @@
-"""The Applier: runs chosen slots through the state machine, in order, exactly once.
+"""``Applier`` runs chosen slots through the state machine, in order and exactly once.
 
-It owns the position in the log, the log time, the sessions and the running digest, and stores them with the state
-machine's data in one flush, so they can't disagree (P7, PITFALLS 25). It does not know how a slot came to be chosen.
+It owns the applied position, the log time, the session table and the running digest. It stores them in the same
+transaction as the state machine's data, so they cannot disagree after a crash (P7, PITFALLS 25).
 
-An exception out of ``apply``, whichever it is, is a reply like any other: the command's writes are dropped and its
-text goes back. Only what is this process's own trouble is passed on: a store that could not be read, or memory that is
-gone for everybody. Then a slot is half applied in memory, and the Applier refuses everything that would make that last.
+Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only local failures
+propagate: an unreadable store, or a process that is out of memory. The slot is then half applied in memory, and the
+Applier refuses all further slots, queries and flushes.
 
-What ``apply`` answers must come from the log alone. So it always has the same stack below it (``fixed_stack``),
-warnings never raise, and the text of an exception, which may name an address or follow a library's version, decides
-nothing.
-
-Never: read a clock; let an exception out of a command reach the node.
-
-Reads of the state from outside a slot.
-
-Never: let a read see a part of a slot.
+A reply must depend only on the log. So the Applier reads no clock, ``apply`` always has the same stack depth available
+(``fixed_stack``), and warnings never raise. Exception texts affect no decision, because they can contain memory
+addresses or vary between library versions. Queries never see a partly applied slot.
 """
 
 from __future__ import annotations
@@ -63,8 +57,8 @@ from .tracebacks import TracebackLog
 _T = TypeVar("_T")
 
 
-class Reading:
-    """All of one state's, and what went wrong with the state in one of them."""
+class ReadRunner:
+    """Runs read-only functions on a store, and records the first storage error and API misuse among them."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
@@ -72,7 +66,7 @@ class Reading:
         self.misuse = ""
 
     def read(self, ask: Callable[[Reader], _T]) -> _T:
-        """Each read has a view of its own, closed behind it: only the replica that was asked could go on with it."""
+        """Call ``ask`` with a new view and then close the view, so that no read can affect a later one."""
         view = Reader(self._store)
         try:
             return ask(view)
@@ -90,7 +84,7 @@ _AS_IS = nullcontext()
 
 
 class Applier:
-    """Runs one state machine over one store; belongs to the task that owns the replica."""
+    """Runs one state machine on one store. Only the task that owns the replica may use it."""
 
     def __init__(
         self,
@@ -103,39 +97,39 @@ class Applier:
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
         self._tracebacks = tracebacks
-        self._reading = Reading(store)
+        self._reads = ReadRunner(store)
         meta = read_meta(store)
         self.applied_through, self.log_time_ms = meta.applied_through, meta.log_time_ms
         self._has_seen_all = not meta.applied_through
         self._digest = RunningDigest(meta.digest)
         self._checkpoint = (meta.checkpoint_slot, meta.checkpoint_digest)
         self.membership = read_membership(store)
-        """The one in force here, if there was a change: whoever receives this state has not read its slot (M12)."""
+        """The current membership, or None if it never changed. Snapshots carry it in place of its slot (M12)."""
         self.restored = read_restored(store)
-        """From what, if this is not the state's first life."""
+        """The backup that this state was restored from, or None."""
         self.genesis = store.get_record(GENESIS_KEY) or b""
-        """With which batch the cluster began; empty: none was run, or a release before did."""
-        self.safe, self._has_news = read_safe(store), False
+        """The hash of the cluster's first batch. Empty before that batch, or if an older release applied it."""
+        self.safe, self._has_unflushed_metadata = read_safe(store), False
         self.is_bare = store.get_record(BARE_KEY) is not None
-        """A witness keeps no state: it follows changes of members, and passes over the rest."""
+        """Whether this is a witness, which applies membership changes and skips all other slots."""
         options = options or SessionOptions()
         self._sessions = Sessions(read_settings(store, options).over(options), _stored_sessions(store))
-        self._door = SessionHandler(self._sessions, SessionSettings.of(options), self.restored, store)
+        self._session_handler = SessionHandler(self._sessions, SessionSettings.of(options), self.restored, store)
         self._loop = CommandLoop(machine, store, StagedState(store), self._digest, self._sessions, tracebacks)
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
-        self._under_way: Iterator[bool] | None = None
+        self._current_steps: Iterator[bool] | None = None
         self.is_inside_slot = False
-        """Whether a slot has been begun and not run to its end: nothing may be read or made durable meanwhile."""
+        """Whether a slot is partly applied. The state must not be read or flushed until the slot is finished."""
         self._pace = Pace()
         self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
         self._outcomes: list[Outcome] = []
 
     @property
     def failure(self) -> StorageError | None:
-        """Why this state must neither be computed with nor be made durable any more."""
-        return self._reading.failure if self._failure is None else _half_applied(self.applied_through, self._failure)
+        """The error that makes this state unsafe to use or flush, or None."""
+        return self._reads.failure if self._failure is None else _half_applied(self.applied_through, self._failure)
 
     def _refuse_after_failure(self) -> None:
         if (failure := self.failure) is not None:
@@ -144,9 +138,9 @@ class Applier:
     # --- slots ---
 
     def apply(self, slot: Slot, value: bytes) -> list[Outcome]:
-        """Run one chosen slot to its end; returns what to tell whom, in order.
+        """Apply one chosen slot completely, and return the messages for its clients, in order.
 
-        Raises what ``run`` raises.
+        Raises the same exceptions as ``run``.
         """
         self.begin(slot, value)
         outcomes = self.run(never)
@@ -154,33 +148,34 @@ class Applier:
         return outcomes
 
     def begin(self, slot: Slot, value: bytes) -> None:
-        """Take in the next chosen slot; ``run`` runs it."""
-        if self._failure is not None or self._reading.failure is not None:
+        """Start the next chosen slot. Call ``run`` to execute it."""
+        if self._failure is not None or self._reads.failure is not None:
             self._refuse_after_failure()
         assert slot == self.applied_through + 1, (slot, self.applied_through)  # P7
-        assert self._under_way is None, slot
-        self._under_way = self._steps(slot, value)
+        assert self._current_steps is None, slot
+        self._current_steps = self._steps(slot, value)
         self.is_inside_slot = True
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
-        """Go on with the slot that was begun, until it is done or ``is_over`` says that the caller's time is.
+        """Continue the current slot until it is finished or ``is_over`` reports that the time slice has ended.
 
-        Returns what to tell whom, in order; None if the slot is not done, and ``run`` has to be called again. Where it
-        is interrupted changes nothing that comes of it.
+        Where the slot is interrupted does not affect its result.
 
-        Raises
-        ------
-        StorageError, Lacking: the store failed, or the process has too little memory for a command. The slot is then
-            half applied in memory, which nothing may be read from or made durable any more: the process must end.
+        Returns:
+            The messages for the slot's clients, in order, or None if ``run`` must be called again.
+
+        Raises:
+            StorageError, Lacking: The store failed, or the process has too little memory for a command. The slot is
+                half applied in memory, so the state can no longer be read or flushed and the process must exit.
         """
-        if self._failure is not None or self._reading.failure is not None:
+        if self._failure is not None or self._reads.failure is not None:
             self._refuse_after_failure()
-        steps = self._under_way
+        steps = self._current_steps
         assert steps is not None
         self._pace.is_time_over = is_over
         try:
             with warnings_never_raised() if is_raising_warnings() else _AS_IS:
-                is_done = fixed_stack.in_place(lambda: self._go_on(steps))
+                is_done = fixed_stack.in_place(lambda: self._run_steps(steps))
         except BaseException as error:
             self._failure = error
             raise
@@ -188,14 +183,14 @@ class Applier:
             self._tracebacks.flush()
         if not is_done:
             return None
-        self._under_way, self.is_inside_slot = None, False
+        self._current_steps, self.is_inside_slot = None, False
         outcomes, self._outcomes = self._outcomes, []
         return outcomes
 
-    def _go_on(self, steps: Iterator[bool]) -> bool:
-        """Make steps, each in surroundings that no command has touched; whether the last one was made.
+    def _run_steps(self, steps: Iterator[bool]) -> bool:
+        """Run steps, each in a fresh interpreter context, until time is up. Return whether the slot is finished.
 
-        In a thread it ends with the step in which its caller was interrupted.
+        On the apply thread, the loop also stops after the step during which the waiting caller was interrupted.
         """
         is_over: bool | None = False
         while is_over is False and self._failure is None:
@@ -207,15 +202,17 @@ class Applier:
         return is_over is None
 
     def _steps(self, slot: Slot, value: bytes) -> Iterator[bool]:
-        """All of a slot; each step is some commands. Between two of them others may have their turn, if it yields that
-        this one's time is over; else only the surroundings are to be made anew."""
+        """Apply a slot as a generator, a few commands per step.
+
+        Yields True when the time slice has ended, and False when the next command needs a fresh interpreter context.
+        """
         decoded = self._decode(slot, value)
         run = SlotRun(slot, self._digest)
         if isinstance(decoded, Batch):
             if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
-                self._begin_life(value, max(self.log_time_ms, decoded.time_ms))
+                self._begin_timeline(value, max(self.log_time_ms, decoded.time_ms))
             time_ms = self.log_time_ms = max(self.log_time_ms, decoded.time_ms)
-            sessions, loop, door, pace = self._sessions, self._loop, self._door, self._pace
+            sessions, loop, session_handler, pace = self._sessions, self._loop, self._session_handler, self._pace
             sessions.expire(time_ms)
             pace.begin_slot()
             for data in decoded.submissions:
@@ -227,23 +224,23 @@ class Applier:
                 except MalformedSubmission:
                     if (old := self._first_release.decode(data)) is not None:
                         yield from self._first_release.apply(old, run, time_ms)
-                    else:  # skipped, everywhere alike; an older log may hold such bytes
+                    else:  # every replica skips it; an older log may contain such bytes
                         self.submissions_malformed += 1
                     continue
                 if not isinstance(submission, Commands):
-                    door.apply(submission, run, time_ms)
+                    session_handler.apply(submission, run, time_ms)
                     if isinstance(submission, SessionSettings) and submission.key == SWITCH_KEY:
                         self._first_release.on_switch_entry()
                     continue
-                session = door.entered(submission, run)
+                session = session_handler.entered(submission, run)
                 if session is None:
                     continue
                 if submission.first_sequence <= session.last_sequence:
-                    for _ in door.answer_again(submission, session, run):
+                    for _ in session_handler.answer_again(submission, session, run):
                         if pace.must_rest():
                             yield True
                         pace.left -= 1
-                payloads = door.admitted(submission, session, run)
+                payloads = session_handler.admitted(submission, session, run)
                 if payloads is None:
                     continue
                 while payloads:
@@ -255,13 +252,13 @@ class Applier:
                     elif loop.is_untidy():
                         yield False
                     if ran and payloads and not loop.has_room(session, run):
-                        break  # a command that is to be run again has been let in
+                        break  # the slot or the session has reached a limit
                 loop.finish(session, run)
                 if session.last_sequence + 1 < submission.first_sequence + len(submission.payloads):
-                    door.tell_gap(submission, session, run)
+                    session_handler.tell_gap(submission, session, run)
                 sessions.touch(session, slot, time_ms)
             if loop.state.failure is not None:
-                raise loop.state.failure  # whatever became of it: the answers rest on a failed read
+                raise loop.state.failure  # even if the command caught it: the replies depend on a failed read
         elif isinstance(decoded, Membership):
             self.membership = follow(self._store, self.membership, decoded)
         digest = self._digest.close(slot)
@@ -274,7 +271,7 @@ class Applier:
         self._outcomes = run.outcomes
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
-        """Bytes that are no value fill their slot and do nothing: they are chosen, and no replica may end over them."""
+        """Decode a slot's value. A malformed value becomes a no-op, because a chosen slot must not crash the replicas."""
         try:
             decoded = decode_value(value)
         except MalformedValue as error:
@@ -283,23 +280,23 @@ class Applier:
             return NoOp()
         if not (self.is_bare and isinstance(decoded, Batch)):
             return decoded
-        if self._has_seen_all and not self.genesis:  # a release before kept no word of what it passed over
-            self._begin_life(value, decoded.time_ms)
+        if self._has_seen_all and not self.genesis:  # an older release did not record which batches it skipped
+            self._begin_timeline(value, decoded.time_ms)
         return NoOp()
 
     def strip(self) -> None:
-        """No state is kept here any more, after no restart either."""
+        """Turn this replica into a witness that keeps no state. The change persists across restarts."""
         self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
 
-    def _begin_life(self, first_batch: bytes, time_ms: int) -> None:
-        """Where there was one before, perhaps days ago, no client could speak since: sessions are idle from here on."""
+    def _begin_timeline(self, first_batch: bytes, time_ms: int) -> None:
+        """Record the cluster's first batch. After a restore, also reset the idle timers, since no client could connect."""
         if self.restored is not None:
             self._sessions.resume(time_ms)
         self.genesis, self.restored = begin_life(self._store, self.restored, first_batch)
 
     @property
     def commands_repeated(self) -> int:
-        return self._door.commands_repeated
+        return self._session_handler.commands_repeated
 
     @property
     def commands_applied(self) -> int:
@@ -313,16 +310,16 @@ class Applier:
 
     @property
     def misuse(self) -> str:
-        """Empty, or the first call of the state machine that no state takes: a mistake in its code."""
-        return self._loop.state.misuse or self._reading.misuse
+        """The first invalid call of the state API, which is a bug in the state machine; empty if there was none."""
+        return self._loop.state.misuse or self._reads.misuse
 
     def query(self, request: bytes) -> bytes:
-        """Answer a read from the state as it stands; what the state machine raises goes to the asker."""
+        """Run a query on the current state. Exceptions from the state machine propagate to the caller."""
         self._refuse_after_failure()
-        assert self._under_way is None, "a read inside a slot would see a part of it"
+        assert self._current_steps is None, "a read inside a slot would see a part of it"
         limit = fixed_stack.get_limit()
         try:
-            return self._reading.read(lambda view: self._machine.query(view, request))
+            return self._reads.read(lambda view: self._machine.query(view, request))
         except BaseException as error:
             if self._tracebacks is not None:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
@@ -330,8 +327,8 @@ class Applier:
             raise
 
     def violations(self) -> list[str]:
-        """What must never be and is, as the state machine sees it."""
-        return self._reading.read(lambda view: _sentences(self._machine.violations(view)))
+        """Run the state machine's invariant check, and return the violations that it reports."""
+        return self._reads.read(lambda view: _sentences(self._machine.violations(view)))
 
     @property
     def digest(self) -> bytes:
@@ -339,15 +336,15 @@ class Applier:
         return self._digest.value
 
     def checkpoint(self) -> tuple[Slot, bytes]:
-        """The newest slot at which digests are compared, and the digest there."""
+        """Return the latest slot at which replicas compare digests, and this replica's digest there."""
         return self._checkpoint
 
     def settings_to_tell(self) -> bytes:
-        """What a leader has to tell the log, as a submission: those of sessions, if others are in force; or empty."""
-        return b"" if self.is_bare else self._first_release.switch_entry() or self._door.settings_to_tell()
+        """Return the submission that a leader must propose to put its session settings into effect; empty if none."""
+        return b"" if self.is_bare else self._first_release.switch_entry() or self._session_handler.settings_to_tell()
 
     def is_open(self, session: int, key: bytes) -> bool | None:
-        """Whether there is this session; None: the slot that opens it was not applied here."""
+        """Return whether the session is open, or None if this replica has not applied the slot that opens it."""
         is_known = not self.is_bare and session >> OFFSET_BITS <= self.applied_through
         return self._sessions.find(session, key) is not None if is_known else None
 
@@ -362,33 +359,34 @@ class Applier:
     # --- flush ---
 
     def note_safe(self, safe: Safe) -> None:
-        """Something more of this cluster is kept outside it; remembered with the next flush."""
-        self.safe, self._has_news = self.safe.joined(safe, self.applied_through), True  # so there is something to flush
+        """Record that a backup was made or the log was archived. The record becomes durable with the next flush."""
+        self.safe, self._has_unflushed_metadata = self.safe.joined(safe, self.applied_through), True  # forces a flush
         write_safe(self._store, self.safe)
 
     @property
     def is_flushed(self) -> bool:
-        """Whether everything that is known here is durable."""
-        return self.applied_through == self._store.durable_through and not self._has_news
+        """Whether all applied slots and metadata are durable."""
+        return self.applied_through == self._store.durable_through and not self._has_unflushed_metadata
 
     @property
     def unflushed_keys(self) -> int:
-        """Changed keys that no flush has set aside yet; what was written in bulk counts by its bytes."""
+        """The number of changed keys since the last flush began. Bulk writes add one key per ``BYTES_A_KEY`` bytes."""
         return self._store.unflushed_keys + self._loop.unflushed_bytes // BYTES_A_KEY
 
     def begin_flush(self) -> bool:
-        """Set everything applied so far aside to be made durable; False while an earlier flush or a slot is under way.
+        """Freeze the changes so far for ``flush``. Return False if an earlier flush or a slot is still in progress.
 
-        Raises ``StorageError`` if a slot is half applied: no part of it may become durable.
+        Raises:
+            StorageError: A failure has left a slot half applied, and no part of it may become durable.
         """
         self._refuse_after_failure()
-        if self._is_flushing or self._under_way is not None:
+        if self._is_flushing or self._current_steps is not None:
             return False
         if self.is_bare:
             self._store.put_record(BARE_KEY, b"1")
-        self._door.write_settings()
+        self._session_handler.write_settings()
         write_meta(self._store, Meta(self.applied_through, self.log_time_ms, self.digest, *self._checkpoint))
-        self._is_flushing, self._has_news = (
+        self._is_flushing, self._has_unflushed_metadata = (
             self._store.begin_flush(self.applied_through, _records_of(self._sessions)),
             False,
         )
@@ -397,17 +395,17 @@ class Applier:
         return self._is_flushing
 
     def flush(self) -> None:
-        """Make what was set aside durable; may run in another thread beside applying and reading."""
+        """Write and fsync the frozen changes. May run on another thread, concurrently with applying and queries."""
         self._store.flush()
 
     def end_flush(self) -> None:
-        """The flush is done; on the owner's thread."""
+        """Complete a flush. Call on the thread that owns the Applier."""
         self._store.end_flush()
         self._is_flushing = False
 
     @property
     def durable_through(self) -> Slot:
-        """Where the state would stand after a crash now."""
+        """The last slot whose effects would survive a crash."""
         return self._store.durable_through
 
 
@@ -423,8 +421,8 @@ def _records_of(sessions: Sessions) -> Iterator[tuple[bytes, bytes | None]]:
 
 def _half_applied(applied_through: int, failure: BaseException) -> StorageError:
     return StorageError(
-        f"slot {applied_through + 1} is half applied in memory since applying it failed ({failure}); this process must "
-        "end, and applies it again from the log when it starts"
+        f"slot {applied_through + 1} is half applied in memory because applying it failed ({failure}); this process "
+        "must exit, and will apply the slot again from the log when it restarts"
     )
 
 

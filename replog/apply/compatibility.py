@@ -1,8 +1,8 @@
-"""What must be the same on every member, beside the log, for their states to be the same.
+"""The compatibility parameters: values outside the log that must match for replicas to compute the same state.
 
-It travels in the hello between nodes, and a peer that differs in any of it is refused with a sentence that says in
-what: two replicas that run one log under different terms come apart at the first slot where it matters, and nobody
-could say which of them is right.
+Nodes exchange them in the handshake and reject a peer that differs, naming the parameter. Otherwise the replicas would
+diverge at the first slot that depends on the parameter, with no way to tell which is right. The parameters' English
+labels are part of the wire format.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from .sessions import SessionOptions
 Terms = tuple[tuple[str, str], ...]
 
 APPLY_VERSION = 9
-"""Raised whenever the same slot could lead to another state or reply than before."""
+"""Increment this whenever a code change could make the same slot produce a different state or reply."""
 
 
 def machine_terms(sessions: SessionOptions) -> Terms:
-    """This process's terms, as (name, value)."""
+    """Return this process's compatibility parameters as (name, value) pairs."""
     return (
         ("the replicated machine's version", str(APPLY_VERSION)),
         ("the digest's version", str(DIGEST_VERSION)),
@@ -32,9 +32,9 @@ def machine_terms(sessions: SessionOptions) -> Terms:
 
 
 def python_tag() -> str:
-    """Which Pythons give the same results: one minor version.
+    """Return a tag that is equal for Python interpreters that give the same results: the minor version.
 
-    From 3.14 on how deep C code may recurse is measured in bytes of its stack, so the build counts too.
+    From 3.14 on, the recursion limit of C code depends on stack bytes, so the tag also identifies the build.
     """
     tag = sys.implementation.cache_tag or sys.implementation.name
     if sys.version_info < (3, 14):
@@ -43,7 +43,7 @@ def python_tag() -> str:
 
 
 def difference(own: Terms, theirs: Terms) -> str:
-    """Empty, or the first thing in which two members differ, as a sentence's end."""
+    """Describe the first compatibility parameter that differs between two nodes; return an empty string if none does."""
     held, other = dict(own), dict(theirs)
     for name in [*held, *other]:
         if held.get(name) != other.get(name):

@@ -1,26 +1,26 @@
-"""The running digest of the state: what replicas compare, in a layout of its own.
+"""The running state digest, a hash chain that replicas compare to detect divergence.
 
-Each slot's digest is xxh3_128 over the digest of the slot before it and one msgpack array
+A slot's digest is the xxh3_128 of the previous digest followed by the msgpack array
 
-    [version, slot, [[key, value or nil], ...], [what was told, ...]]
+    [version, slot, [[key, value or nil], ...], [outcome, ...]]
 
-of plain values: the writes in their order, and what was told as the arrays below. So it depends on the replicated
-machine alone, and not on how messages are laid out on the wire or how errors are worded.
+which holds the slot's writes in order and its outcomes in these forms:
 
-Commands may write much more than they are long. So with ``FOLDED_WRITES`` writes, or ``FOLDED_BYTES`` of large values,
-a slot's writes so far are folded into the digest, as xxh3_128 over what it was and [version, [[key, value or nil],
-...]], and let go of.
-
-    [0, session, first_sequence, first_offset, [reply, ...], [position, ...]]   replies; at these positions failed ones,
-                                                                                which stand as empty
+    [0, session, first_sequence, first_offset, [reply, ...], [position, ...]]
+                                  replies; those at the listed positions failed and are hashed as empty
     [1, key, session]             a session was opened
-    [2, session]                  there is no such session
-    [3, session, expected]        send again from there
-    [4]                           no room to open a session
+    [2, session]                  the session does not exist
+    [3, session, expected]        the client must resend from this sequence number
+    [4]                           the slot had no capacity to open a session
 
-It finds accidents: nobody who could make two states agree by their digests has a way to make them differ.
+This layout must stay independent of the wire format and of error texts.
 
-Never: follow the wire's layout or an error's text.
+Small commands can write a lot. To bound memory, after ``FOLDED_WRITES`` writes or ``FOLDED_BYTES`` of large values the
+writes so far are *folded* and released: the digest becomes the xxh3_128 of itself followed by [version, [[key, value or
+nil], ...]].
+
+The hash is not cryptographic. It detects accidents; an attacker who could craft a collision still has no way to make
+replicas differ.
 """
 
 from __future__ import annotations
@@ -35,30 +35,30 @@ from replog.paxos.ballot import Slot
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 
 DIGEST_VERSION: Final = 1
-"""Of the layout; members with different ones do not link (``machine_terms``)."""
+"""The version of the digest layout. Nodes with different versions refuse to connect (``machine_terms``)."""
 
 FOLDED_WRITES: Final = 4096
 FOLDED_BYTES: Final = 2**20
 
 _encode_into = msgspec.msgpack.Encoder().encode_into
-"""Raises ``MemoryError`` where ``encode`` of msgspec 0.22 ends the process by SIGSEGV: what is written may be large."""
+"""Used because msgspec 0.22's ``encode`` segfaults when memory runs out, while this raises ``MemoryError``."""
 
 
 class RunningDigest:
-    """The digest after the last closed slot, and what has been written and told since."""
+    """The digest after the last finished slot, and the writes and outcomes of the current slot."""
 
     def __init__(self, value: bytes) -> None:
         self.value = self._folded = value
         self.writes: list[tuple[bytes, bytes | None]] = []
-        """What the commands of this slot wrote, in order; the Applier adds to it."""
+        """The current slot's writes, in order. ``CommandLoop`` appends to this list."""
         self.large_bytes = 0
-        """Of large values among them."""
-        self._told: list[tuple[Any, ...]] = []
+        """The total size of the large values in ``writes``."""
+        self._outcomes: list[tuple[Any, ...]] = []
 
     def tell(
         self, key: bytes, message: Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
     ) -> None:
-        """Something was told whoever submitted under ``key``."""
+        """Add the outcome of a submission made under session key ``key`` to the current slot."""
         match message:
             case Replies():
                 self.tell_replies(message)
@@ -71,19 +71,19 @@ class RunningDigest:
                 entry = (3, message.session, message.expected)
             case SubmissionRefused():
                 entry = (4,)
-        self._told.append(entry)
+        self._outcomes.append(entry)
 
     def tell_replies(self, message: Replies) -> None:
-        """As ``tell``; what replicas need not agree on is left out."""
+        """Add replies to the current slot. Error texts are left out, because they may differ between replicas."""
         failed, replies = message.failed, message.replies
         if failed:
             replies = list(replies)
             for position in failed:
                 replies[position] = b""
-        self._told.append((0, message.session, message.first_sequence, message.first_offset, replies, failed))
+        self._outcomes.append((0, message.session, message.first_sequence, message.first_offset, replies, failed))
 
     def fold(self) -> int:
-        """Take in what was written so far, and let go of it; returns how many bytes that was."""
+        """Hash the writes so far and release them. Return their encoded size in bytes."""
         written = bytearray()
         _encode_into((DIGEST_VERSION, self.writes), written)
         self._folded = xxhash.xxh3_128_digest(self._folded + written)
@@ -96,11 +96,11 @@ class RunningDigest:
         self.value = self._folded = value
 
     def close(self, slot: Slot) -> bytes:
-        """The digest after ``slot``."""
-        told = bytearray()
-        _encode_into((DIGEST_VERSION, slot, self.writes, self._told), told)
-        self.value = self._folded = xxhash.xxh3_128_digest(self._folded + told)
+        """Finish ``slot`` and return the digest after it."""
+        encoded = bytearray()
+        _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), encoded)
+        self.value = self._folded = xxhash.xxh3_128_digest(self._folded + encoded)
         self.writes.clear()
         self.large_bytes = 0
-        self._told.clear()
+        self._outcomes.clear()
         return self.value

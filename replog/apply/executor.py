@@ -1,16 +1,14 @@
-"""Runs the commands of one submission: everything that is done per command is done here.
+"""The per-command hot loop: runs the commands of one submission.
 
-An exception out of ``apply``, whichever it is, is a reply like any other: the command's writes are dropped and its text
-goes back. Only what is this process's own trouble is passed on: a lack of memory that other replicas may not have.
+Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only a local memory
+shortage propagates, because other replicas may not have it.
 
-A command that leaves something behind in the interpreter, where the next one would see it, is the last of its run: a
-decimal precision, another context variable, a recursion limit, the state itself in a variable that outlives it. The
-Applier goes on in clean surroundings.
+A command may leave interpreter state that the next one would see: a decimal precision, another context variable, a
+recursion limit, or a reference to the state object. The loop stops after such a command, and the Applier continues in a
+fresh context. The result therefore never depends on how many commands run per call.
 
-So is one that fails. What it has raised is let go of before anything else is done: it holds the frames it came from,
-with all that they had in their hands. Kept, it would keep that memory too, and what ends with it could still write.
-
-Never: let an exception out of a command reach the node; let how many are run at a time change what comes of it.
+The loop also stops after a command that fails. The exception's traceback is released first, because its frames hold
+memory, and objects whose finalizers could still write to the state.
 """
 
 from __future__ import annotations
@@ -43,13 +41,13 @@ from .tracebacks import Trace, TracebackLog, capture
 
 Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
-_OF_THE_MOMENT: Final = (MemoryError, RecursionError)
+_TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 Outcome = tuple[bytes, Told, int]
-"""What applying a slot told whoever submitted under a key: key, message, and at least the bytes of its replies."""
+"""A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
 
 
 class SlotRun:
-    """What one slot has run and told so far; it has room for so much and no more (``limits``)."""
+    """The progress and outcomes of the slot that is being applied, checked against the per-slot ``limits``."""
 
     __slots__ = (
         "digest",
@@ -69,19 +67,19 @@ class SlotRun:
         self.offset = 0
         self.replies_bytes = 0
         self.written_bytes = 0
-        """As far as they were counted, which is when they are many."""
+        """The bytes written by this slot's commands. Updated only when the digest folds a large set of writes."""
         self.outcomes: list[Outcome] = []
         self.replies: list[bytes] = []
-        """Of one session, not told yet, with the positions of those that failed and what they weigh."""
+        """The current session's pending replies. ``failed`` has the positions of errors, and ``weight`` their size."""
         self.failed: list[int] = []
         self.weight = 0
         self.digest = digest
         self.is_full = False
-        """With replies, whosever they are, or with what was written."""
+        """Whether the slot has reached its limit on reply bytes or written bytes."""
 
     @property
     def room(self) -> int:
-        """How many commands may still be run; an opened session takes a place, too."""
+        """How many more commands this slot may run. Opening a session counts as one."""
         return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
 
     def tell(self, key: bytes, message: Told, weight: int = 0) -> None:
@@ -90,12 +88,12 @@ class SlotRun:
         self.add(weight)
 
     def add(self, weight: int) -> None:
-        """So much more is told."""
+        """Count ``weight`` bytes of replies against the slot's limit."""
         self.replies_bytes += weight
         self.is_full |= self.replies_bytes >= SLOT_REPLIES_BYTES_MAX
 
     def fold_writes(self) -> int:
-        """Commands have written much: the digest lets go of it. Returns how many bytes it was."""
+        """Fold the writes so far into the digest and count them against the slot's limit. Return their size in bytes."""
         size = self.digest.fold()
         self.written_bytes += size
         self.is_full |= self.written_bytes >= SLOT_WRITES_BYTES_MAX
@@ -103,27 +101,26 @@ class SlotRun:
 
 
 def _refuse_reply(reply: bytes) -> NoReturn:
-    """Raises ``TypeError`` or ``ValueError`` for what ``apply`` returned and is no reply."""
+    """Raise ``TypeError`` or ``ValueError`` for an invalid return value of ``apply``."""
     if type(reply) is not bytes:
         raise TypeError(f"apply must return bytes, not {type(reply).__name__}")
     raise ValueError(f"a reply has at most {REPLY_BYTES_MAX:,} bytes, not {len(reply):,}")
 
 
 def _has_memory() -> bool:
-    """Whether the process can have as much memory as a command may take."""
+    """Return whether the process can allocate the memory that one command is entitled to."""
     if has_memory(COMMAND_MEMORY_BYTES):
         return True
-    gc.collect()  # a command may have left much of it in a cycle
+    gc.collect()  # a command may have left garbage in a reference cycle
     return has_memory(COMMAND_MEMORY_BYTES)
 
 
 class CommandLoop:
-    """The hot loop, and what it counts.
+    """Runs commands through the state machine and counts them.
 
-    Parameters
-    ----------
-    sessions: those that the commands are of.
-    tracebacks: receives the traceback of each failed command; None captures none.
+    Args:
+        sessions: The session table that the commands belong to.
+        tracebacks: Receives the traceback of each failed command. None disables capturing.
     """
 
     def __init__(
@@ -138,38 +135,38 @@ class CommandLoop:
         self._machine = machine
         self._store = store
         self.state = state
-        """Each command's, as long as none keeps it."""
-        self._is_state_kept = False
+        """The state object passed to every command. It is replaced if a command keeps a reference to it."""
+        self._is_state_leaked = False
         self._digest = digest
         self._sessions = sessions
         self._tracebacks = tracebacks
         self.unflushed_bytes = 0
-        """What was written and no flush has set aside yet, as far as it was counted."""
+        """The bytes written since the last flush began, counting only writes that the digest has folded."""
         self.commands_applied = 0
         self.commands_failed = 0
         self._run_again: tuple[Slot, int] | None = None
-        """The place of the last command that has a second try."""
+        """The slot and offset of the last command that was retried."""
         self.enter(Context())
 
     def enter(self, context: Context) -> None:
-        """From here on commands run in this context, which is empty."""
+        """Switch to the empty ``context``, and replace the state object if a command kept a reference to it."""
         self._context = context
         self._limit = 0
-        if self._is_state_kept:
-            self.state, self._is_state_kept = self.state.successor(), False
+        if self._is_state_leaked:
+            self.state, self._is_state_leaked = self.state.successor(), False
 
     def is_untidy(self) -> bool:
-        """Whether a command has left something behind that the next one would see: it must not run before ``enter``."""
-        return bool(self._context) or get_limit() != self._limit or self._is_state_kept
+        """Return whether a command left interpreter state behind. If so, call ``enter`` before the next command."""
+        return bool(self._context) or get_limit() != self._limit or self._is_state_leaked
 
     def has_room(self, session: Session, run: SlotRun) -> bool:
-        """Whether more may be run of a submission that was let in."""
+        """Return whether both the slot and the session have capacity for another command."""
         return run.room > 0 and session.room(self._sessions.options.replies_kept_max) > 0
 
     def run(self, session: Session, payloads: list[bytes], run: SlotRun, time_ms: int) -> int:
-        """Run some commands of a submission, in order; ``finish`` follows its last ones.
+        """Run commands of one submission, in order. Call ``finish`` after the submission's last command.
 
-        Returns how many it has run: fewer than there are if there is no room for more, or it ``is_untidy``.
+        Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``is_untidy``.
         """
         apply, state, staged = self._machine.apply, self.state, self.state.staged
         store, digest, writes = self._store, self._digest, self._digest.writes
@@ -185,9 +182,9 @@ class CommandLoop:
                 if type(reply) is not bytes or (size := len(reply)) > REPLY_BYTES_MAX:
                     _refuse_reply(reply)
             except BaseException as error:
-                set_limit(above)  # it may have left too little to call anything, and more besides
+                set_limit(above)  # the command may have lowered the limit too far to call anything
                 trace = self._capture(error, slot)
-                _forget_frames(error, None)  # and no memory: an error in here would then never end
+                _forget_frames(error, None)  # free the frames' memory first, or a MemoryError here could repeat forever
                 failure = error_text(error, FAILURE_BYTES_MAX), type(error), trace  # its __class__ may raise
                 break
             has_left_something = context or get_limit() != limit or get_digits() != DIGITS
@@ -204,8 +201,9 @@ class CommandLoop:
                 if digest.large_bytes >= FOLDED_BYTES:
                     self.unflushed_bytes += run.fold_writes()
                 state.forget()
-            if getrefcount(self.state) != held:  # asked in the same words: 3.14 counts a local variable by where it is
-                has_left_something = self._is_state_kept = True
+            # same expression as above: Python 3.14 counts references from locals differently
+            if getrefcount(self.state) != held:
+                has_left_something = self._is_state_leaked = True
             replies.append(reply)
             offset += 1
             weight += size
@@ -220,7 +218,7 @@ class CommandLoop:
         run.weight = weight
         if failure is not None:
             offset += self._fail(session, run, offset, *failure)
-            self._is_state_kept = getrefcount(self.state) != held
+            self._is_state_leaked = getrefcount(self.state) != held
         return offset - first_offset
 
     def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
@@ -230,24 +228,28 @@ class CommandLoop:
     def _fail(
         self, session: Session, run: SlotRun, offset: int, text: bytes, kind: type[BaseException], trace: Trace | None
     ) -> int:
-        """Undo what the command at this place has done, and keep its error's text as its reply.
+        """Discard a failed command's writes, and record the error text as its reply.
 
-        Returns how many commands are done by that: 0 if it is to be run again. A lack of memory may have been the
-        moment's, and code that has seldom run takes more of the stack than later: run again, the command succeeds as it
-        does on the other replicas. If it fails again where there is as much as a command may take, it fails there, too.
+        After a ``MemoryError`` or ``RecursionError`` the command is retried once, because the cause may be local:
+        memory may have been short for a moment, and cold code uses more stack than warm code. A second failure with
+        enough memory available also happens on the other replicas.
 
-        Raises ``Lacking`` if there is less: the command may succeed on the others.
+        Returns:
+            The number of commands completed: 1, or 0 if the command must be retried.
+
+        Raises:
+            Lacking: The process has less memory than a command is entitled to, so other replicas may succeed.
         """
         self.state.staged.clear()
         self.state.forget()
         if issubclass(kind, MemoryError) and not _has_memory():
             raise Lacking(
-                f"a command of slot {run.slot} found too little memory, and this process can't have the "
-                f"{COMMAND_MEMORY_BYTES:,} bytes that each may take. Others may have run it, so it is not answered "
-                "here: give the process more memory (LimitAS, MemoryMax, ulimit -v), or the machine, then start "
-                "again."
+                f"a command in slot {run.slot} had too little memory: this process cannot allocate the "
+                f"{COMMAND_MEMORY_BYTES:,} bytes that each command may use. Other replicas may have run the command, "
+                "so this node does not answer it. Give the process (LimitAS, MemoryMax, ulimit -v) or the machine "
+                "more memory, then restart the node."
             )
-        if issubclass(kind, _OF_THE_MOMENT) and self._run_again != (run.slot, offset):
+        if issubclass(kind, _TRANSIENT_ERRORS) and self._run_again != (run.slot, offset):
             self._run_again = (run.slot, offset)
             return 0
         if trace is not None and self._tracebacks is not None:
@@ -260,7 +262,7 @@ class CommandLoop:
         return 1
 
     def finish(self, session: Session, run: SlotRun) -> None:
-        """Keep and tell the replies since the last time."""
+        """Cache the pending replies in the session, and add them to the slot's outcomes and digest."""
         replies, failed, weight = run.replies, run.failed, run.weight
         if not replies:
             return

@@ -1,26 +1,23 @@
-"""Runs a call with the same remaining stack, everywhere and always.
+"""Runs a call with a fixed amount of stack, so that a ``RecursionError`` is deterministic.
 
-How deep a state machine may recurse decides what it answers: JSON nested a thousand deep is parsed by one replica and
-is a RecursionError on another, if their event loops happen to call ``apply`` at different depths. A result must come
-from the log alone, so ``apply`` is given a stack of its own: as many frames below it on the leader, on a follower, in a
-replay after a crash and in the simulator, whatever the recursion limit of the program is.
+Deeply nested JSON could parse on one replica and overflow on another if their event loops call ``apply`` at different
+depths. So ``apply`` always gets the same number of frames: on the leader, on a follower, during crash recovery and in
+the simulator, whatever the program's recursion limit is.
 
-CPython 3.11 counts Python frames and C recursion together, so moving the limit is enough; that costs under a
-microsecond a slot. Later versions count C recursion apart (3.12), or measure the C stack (3.14), where no limit can be
-moved: there the call is made by a thread that does nothing else, always from the same place and with a stack of the
-same size. So it is where a replica lives in somebody's program (``share_process``): what the handler of a signal raises
-comes up in the main thread, and must not look like the command's own error.
+CPython 3.11 counts Python frames and C recursion together, so adjusting the limit is enough, and costs under a
+microsecond per slot. Later versions count C recursion separately (3.12) or measure the C stack (3.14), and neither is
+adjustable. There the call runs on a dedicated thread with a fixed stack size. An embedded replica also uses that thread
+(``share_process``), because signal handlers raise in the main thread, and their exceptions must not look like the
+command's own.
 
-The limit on the digits of an integer's text is fixed in the same way: a call always has Python's default.
+The limit on the digits of integer-string conversion is also fixed, at Python's default.
 
 Both limits belong to the whole process, so other threads see them during a call. The previous values are restored when
 the call returns, which discards whatever the call or another thread set in the meantime. Calls from several threads run
 one at a time. docs/EMBEDDING.md lists the resulting rules for a host program.
 
-The call also gets a context of its own (``contextvars``), so that a decimal precision that the embedding program has
-set can't reach it. Whoever makes several calls gives each a new one, so that none sees what the one before has set.
-
-Never: depend on who calls.
+Each call also gets an empty ``contextvars`` context, so that it cannot see a decimal precision or other variable set by
+the host program or by an earlier call.
 """
 
 from __future__ import annotations
@@ -39,17 +36,17 @@ from replog.process.fork import end_child
 from replog.process.host import is_process_dedicated
 
 FRAMES = 1000
-"""How many frames a call may go down before Python raises RecursionError."""
+"""The number of frames that a call may use before Python raises RecursionError."""
 STACK_BYTES = 16 * 2**20
-"""The C stack of the thread that makes calls, where a thread makes them."""
+"""The C stack size of the dedicated apply thread."""
 DIGITS = sys.int_info.default_max_str_digits
-"""How many digits an integer's text may have in a call."""
+"""The limit on the digits of integer-string conversion during a call."""
 
 _T = TypeVar("_T")
 
 
 _depths: dict[str, int] = {}
-"""By what CPython says of them: reading a number out of a sentence takes longer than the rest, and there are few."""
+"""A cache of the depths parsed from CPython's error messages, since parsing is the slowest step."""
 
 
 get_limit, set_limit = sys.getrecursionlimit, sys.setrecursionlimit
@@ -64,26 +61,25 @@ _host_limits = (0, 0)
 
 
 def depth() -> int:
-    """How much of the recursion limit is in use here; CPython tells it only to whoever asks for too low a limit."""
+    """Return the current recursion depth. CPython reveals it only in the error for a limit that is too low."""
     try:
         set_limit(1)
     except RecursionError as error:
-        (said,) = error.args
-        if said not in _depths:
-            _depths[said] = int(said.partition("recursion depth ")[2].partition(":")[0])
-        return _depths[said]
-    raise AssertionError("a recursion limit of 1 was accepted")  # every interpreter with frames refuses it
+        (message,) = error.args
+        if message not in _depths:
+            _depths[message] = int(message.partition("recursion depth ")[2].partition(":")[0])
+        return _depths[message]
+    raise AssertionError("a recursion limit of 1 was accepted")  # every interpreter rejects a limit this low
 
 
 def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:
-    """Call with ``FRAMES`` left, by moving the recursion limit; afterwards it is what it was.
+    """Call a function with exactly ``FRAMES`` frames available, by adjusting the recursion limit temporarily.
 
-    Parameters
-    ----------
-    context: an empty one, for a caller who wants to see what is left in it; None: one that nobody sees.
+    Args:
+        context: An empty context to run in, if the caller wants to inspect it afterwards. None creates a new one.
     """
     global _caller, _host_limits
-    assert get_ident() != _caller, "a call inside a call would count from there"
+    assert get_ident() != _caller, "fixed-stack calls must not be nested"
     with _calling:
         limit, digits = _host_limits = get_limit(), get_digits()
         _caller = get_ident()
@@ -98,20 +94,19 @@ def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Con
 
 
 class _Thread:
-    """Makes calls one at a time, from the bottom of a stack of its own; the caller waits."""
+    """A dedicated thread that runs one call at a time at a fixed stack depth, while the caller blocks."""
 
     def __init__(self) -> None:
-        self._asked = threading.Lock()
+        self._requested = threading.Lock()
         self._done = threading.Lock()
-        """Each is free from when the other side has something to do until that begins with it: plain locks, since a
-        slot waits for two of these hand-overs."""
-        self._asked.acquire()
+        """Releasing one of these locks wakes the other thread. Plain locks are used because every slot waits twice."""
+        self._requested.acquire()
         self._done.acquire()
         self._call: Callable[[], object] | None = None
         self._result: object = None
         self._error: BaseException | None = None
-        self.is_left = False
-        """A caller did not wait for the end of a call: the thread ends with it, and others need another one."""
+        self.is_abandoned = False
+        """Whether a caller stopped waiting. The thread exits after that call, and later calls need a new thread."""
         before = threading.stack_size(STACK_BYTES)
         try:
             threading.Thread(target=self._run, name="replog apply", daemon=True).start()
@@ -121,10 +116,10 @@ class _Thread:
     def call(self, call: Callable[[], object]) -> object:
         self._call = call
         try:
-            self._asked.release()
+            self._requested.release()
             self._done.acquire()
-        except BaseException:  # a signal's handler raised: the call goes on, and nobody waits for it any more
-            self.is_left = True
+        except BaseException:  # a signal handler raised; the call continues with no caller waiting
+            self.is_abandoned = True
             raise
         result, error = self._result, self._error
         self._result = self._error = None
@@ -134,28 +129,28 @@ class _Thread:
 
     def _run(self) -> None:
         process = os.getpid()
-        while not self.is_left:
-            self._asked.acquire()
+        while not self.is_abandoned:
+            self._requested.acquire()
             assert self._call is not None
             try:
                 self._result = self._call()
             except BaseException as error:
                 self._error = error
             if os.getpid() != process:
-                end_child()  # whoever waits for this call does so in the parent
+                end_child()  # the call forked, and its caller exists only in the parent
             self._call = None
             self._done.release()
 
 
 _thread: _Thread | None = None
-_asking = threading.Lock()
-"""Held by whoever asks that thread."""
+_thread_lock = threading.Lock()
+"""Held while a caller uses the dedicated thread."""
 
 
 def _forget_thread() -> None:
-    """A forked child has none of its parent's threads, and nobody who would end what they were at."""
-    global _asking, _caller, _calling, _thread
-    _thread, _asking = None, threading.Lock()
+    """Reset the locks and limits in a forked child, which has none of its parent's other threads."""
+    global _thread_lock, _caller, _calling, _thread
+    _thread, _thread_lock = None, threading.Lock()
     if _caller != get_ident():
         _calling = threading.Lock()
         if _caller:
@@ -169,10 +164,10 @@ os.register_at_fork(after_in_child=_forget_thread)
 
 
 def in_thread(work: Callable[[], _T]) -> _T:
-    """Do this in the thread that does nothing else."""
+    """Run ``work`` on the dedicated apply thread, and return its result."""
     global _thread
-    with _asking:
-        if _thread is None or _thread.is_left:
+    with _thread_lock:
+        if _thread is None or _thread.is_abandoned:
             _thread = _Thread()
         return _thread.call(work)  # type: ignore[return-value]
 
@@ -182,16 +177,16 @@ def _here(work: Callable[[], _T]) -> _T:
 
 
 def call_in_thread(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:
-    """Call with ``FRAMES`` left, in the thread that does nothing else; ``context`` as in ``call_with_moved_limit``."""
+    """Run ``call_with_moved_limit`` on the dedicated apply thread."""
     return in_thread(lambda: call_with_moved_limit(call, *arguments, context=context))
 
 
 in_place: Callable[[Callable[[], Any]], Any] = _here if sys.version_info < (3, 12) else in_thread
-"""Do this where calls are made: whoever makes many asks once, since the thread costs more than a call."""
+"""Runs a function on the thread that applies commands. Group many calls in one, since switching threads is slow."""
 
 
 def share_process() -> None:
-    """A replica begins, maybe in somebody's program: then calls are made by the thread that does nothing else."""
+    """Use the dedicated thread from now on if replog is embedded in another program. Call when a replica starts."""
     global in_place
     if not is_process_dedicated():
         in_place = in_thread
@@ -199,10 +194,10 @@ def share_process() -> None:
 
 @contextlib.contextmanager
 def warnings_never_raised() -> Iterator[None]:
-    """A program run with ``-W error`` raises where its neighbour only warns: inside, a warning is only a warning.
+    """Disable warning filters that raise, so that a replica run with ``-W error`` behaves like the others.
 
-    In the same list, which another thread may take away and put back meanwhile (``warnings.catch_warnings``): whatever
-    it puts back has the program's rules again.
+    The filter list is changed in place. Another thread may swap it out and back meanwhile
+    (``warnings.catch_warnings``), and the list that it restores must contain the program's filters again.
     """
     rules = cast("list[Any]", warnings.filters)
     before = rules[:]
@@ -218,9 +213,9 @@ _is_raising = False
 
 
 def is_raising_warnings() -> bool:
-    """Whether some warning would be raised as an error in this process."""
+    """Return whether any warning filter of this process turns warnings into errors."""
     global _rules_seen, _is_raising
-    if warnings.filters != _rules_seen:  # asked for each slot, and mostly the same rules
+    if warnings.filters != _rules_seen:  # cached, because this runs for every slot
         _rules_seen = list(warnings.filters)
         _is_raising = any(rule[0] == "error" for rule in warnings.filters)
     return _is_raising

@@ -1,9 +1,7 @@
-"""Limits that are part of the replicated machine: what is run, kept and answered depends on them on every replica.
+"""Limits that affect which commands run and what they return, and so must be equal on all replicas.
 
-They are constants and not settings: two nodes with different ones would have different states. Limits of one node or
-of one client stand where they are used.
-
-Never: be a setting.
+They must stay constants, because nodes with different settings would diverge. Limits that affect only one node or
+client are defined where they are used.
 """
 
 from __future__ import annotations
@@ -11,41 +9,45 @@ from __future__ import annotations
 from typing import Final
 
 KEY_BYTES: Final = 16
-"""A session's key, and the secret it is made from."""
+"""The length of a session key, and of the secret that it is derived from."""
 
 NUMBER_MAX: Final = 2**62
-"""Of any number that comes from outside: one more, or a count more, still fits into what the formats hold."""
+"""The largest number accepted from a client. Adding a count to it still fits in the stored formats."""
 
 OFFSET_BITS: Final = 20
 """A session's id is ``slot << 20 | offset``."""
 
 SLOT_COMMANDS_MAX: Final = 1 << OFFSET_BITS
-"""Places in one slot. What finds no place is not run there: the client is told to send it again (``SequenceGap``)."""
+"""The most commands in one slot. Further ones do not run, and the client must resend them (``SequenceGap``)."""
 
 SUBMISSION_COMMANDS_MAX: Final = 65_536
-"""Commands in one submission; a longer one is malformed."""
+"""The most commands in one submission. A longer submission is malformed."""
 
 REPLY_BYTES_MAX: Final = 8 * 2**20
-"""A longer reply is an error of its command, whose writes are undone."""
+"""The largest reply. A command that returns more fails, and its writes are discarded."""
 
 FAILURE_BYTES_MAX: Final = 1024
-"""What an error's text is cut to, and what a failed reply weighs whatever its text: a text may differ between replicas
-(it names addresses, or another version's wording), so its length decides nothing."""
+"""The length to which an error text is truncated. Every failed reply counts as this size, because the actual text may
+differ between replicas (memory addresses, library versions) and must not affect any limit.
+"""
 
 REPLIES_PIECE_BYTES: Final = 2**20
-"""Replies are told and kept in pieces that end when they have grown to this: below it, and one reply."""
+"""Replies are sent and cached in groups. A group ends with the reply that brings it to this size."""
 
 REPLIES_KEPT_BYTES_MAX: Final = 16 * 2**20
-"""With this much unacknowledged no more of a session is run: the client is told to send it again (``SequenceGap``)
-and acknowledges what it has by then. So no reply is ever lost, and nobody is answered more than he takes."""
+"""The most unacknowledged reply bytes per session (backpressure). Further commands do not run; the client must
+acknowledge replies and resend (``SequenceGap``). So no reply is ever dropped.
+"""
 
 ALL_REPLIES_KEPT_BYTES_MAX: Final = 512 * 2**20
-"""With this much unacknowledged in all sessions together those that keep the most go (``SessionGone``), until an
-eighth of it is free: they are in the memory of every replica. What they had under way may have run."""
+"""The most unacknowledged reply bytes in all sessions together, which every replica holds in memory. Above it, the
+largest sessions are evicted (``SessionGone``) until an eighth is free. Their pending commands may have run.
+"""
 
 SLOT_WRITES_BYTES_MAX: Final = 128 * 2**20
-"""With so much written by the commands of one slot no more of them are run there (``SequenceGap``): a slot is durable
-as a whole or not at all, and until then all of it is in memory."""
+"""The most bytes that one slot's commands may write; further commands must be resent (``SequenceGap``). A slot is
+flushed atomically, so all its writes stay in memory until then.
+"""
 
 SLOT_REPLIES_BYTES_MAX: Final = 64 * 2**20
-"""The same for all replies of one slot, whosever they are."""
+"""The most reply bytes in one slot, over all sessions; further commands must be resent (``SequenceGap``)."""

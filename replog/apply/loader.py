@@ -1,6 +1,6 @@
-"""A state machine by its name in settings and on command lines, ``module:Class``.
+"""Loads a state machine from a ``module:Class`` name in the settings or on the command line.
 
-Its code is the user's: whatever goes wrong in it while it is loaded is told as his, with the line where it did.
+An exception in the user's code is reported as a configuration error, with its file and line.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ _T = TypeVar("_T")
 
 
 def load_state_machine(text: str) -> StateMachine:
-    """Import ``module:Class`` and make one.
+    """Import ``module:Class`` and return an instance of the class.
 
-    Raises
-    ------
-    ConfigError: it is not of that form, can't be imported or made, or is no ``StateMachine``.
+    Raises:
+        ConfigError: The name is malformed, the import or the constructor fails, or the class is not a ``StateMachine``.
     """
     if not isinstance(text, str) or not all(text.partition(":")):
         raise ConfigError(f"state machine {text!r:.100} is not module:Class, like shop_sm:Shop.")
@@ -36,7 +35,7 @@ def load_state_machine(text: str) -> StateMachine:
 
 
 def users_own(what: str, run: Callable[[], _T]) -> _T:
-    """Run code that is not ours. Raises ``ConfigError``, which begins with ``what``, for all that it raises."""
+    """Call the user's function ``run``, and convert its errors to a ``ConfigError`` that starts with ``what``."""
     try:
         return run()
     except ModuleNotFoundError as error:

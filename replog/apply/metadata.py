@@ -1,15 +1,11 @@
-"""The Applier's own records beside a state: their keys, and what is in them.
+"""The metadata records that the Applier stores with the state, and the start of a new timeline after a restore.
 
-They are durable with the state and travel with it, to peers and into backups. The sessions' are in ``sessions``.
+The records are flushed with the state and included in snapshots and backups. ``sessions`` defines the session records.
 
-A state that comes back begins a new life: nobody may take it for the one that it was saved from.
-
-What that life did after the state was saved is not here, though clients may have been answered for it. So the new one
-gives none of that life's places in the log a second time, and runs no command of an old session: whoever repeats one
-that the state knows is answered as the first time, and of any other nobody can say whether it was done (``sessions``).
-Two lives of one saved state have the same places; their logs are told apart by how they began (``values.genesis_of``).
-
-Never: let numbers go back.
+A restored state starts a new *timeline*. The original cluster may have acknowledged commands after the backup, so the
+new timeline never reuses its slot numbers and runs no new command of an old session. A retry of a command that the
+backup includes gets its original reply; the outcome of any other is unknown. Two restores of one backup use the same
+slot numbers, and are distinguished by their first batch (``values.genesis_of``).
 """
 
 from __future__ import annotations
@@ -38,13 +34,13 @@ _SETTINGS_KEY: Final = b"settings"
 
 
 class Records(Protocol):
-    """Where they are read: a ``StateStore``, or a state that is only looked at."""
+    """A source of metadata records: a ``StateStore``, or a state that is opened read-only."""
 
     def get_record(self, key: bytes) -> bytes | None: ...
 
 
 class Meta(msgspec.Struct, array_like=True):
-    """Where the state stands, and which version of the replicated machine wrote it (none said: one before this)."""
+    """The state's position, and the ``APPLY_VERSION`` that wrote it. Older releases stored no version."""
 
     applied_through: Slot = BEFORE_LOG
     log_time_ms: int = 0
@@ -55,15 +51,14 @@ class Meta(msgspec.Struct, array_like=True):
 
 
 class Restored(msgspec.Struct, array_like=True, frozen=True):
-    """The life before this one, from which the state was brought back.
+    """The origin of a state that was restored from a backup.
 
-    Parameters
-    ----------
-    cluster: its id.
-    slot: its last one that is here; whatever it did after that is not.
-    log_time_ms: its log time there.
-    position: where this life began, far above ``slot``.
-    has_resumed: whether log time has gone on since, perhaps after days.
+    Attributes:
+        cluster: The id of the original cluster.
+        slot: The last slot of the original cluster that the state includes.
+        log_time_ms: The log time at ``slot``.
+        position: The slot at which the new timeline starts, far above ``slot``.
+        has_resumed: Whether the new timeline has applied a batch, so that log time is running again.
     """
 
     cluster: bytes
@@ -74,25 +69,27 @@ class Restored(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Safe(msgspec.Struct, array_like=True, frozen=True):
-    """What of this cluster is kept outside it, as far as this node was told.
+    """The latest backup and log archive of this cluster that were reported to this node.
 
-    Parameters
-    ----------
-    backup_time_ms: when this node was told of the last good backup, by its own clock; 0: never.
-    archived_through: the last slot of the log that is in an archive; 0: none. It may be above what is applied, where a
-        node is behind, or whoever told was wrong: see ``archived_at``.
+    Attributes:
+        backup_time_ms: When the last successful backup was reported, by this node's clock; 0 if never.
+        archived_through: The last archived slot; 0 if none. It may exceed the applied position if this node lags or the
+            report was wrong; see ``archived_at``.
     """
 
     backup_time_ms: int = 0
     archived_through: Slot = BEFORE_LOG
 
     def archived_at(self, applied_through: Slot) -> Slot:
-        """What of the archive can be believed where so much is applied: nothing, if it has what the log has not."""
+        """Return ``archived_through``, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so cannot be trusted."""
         return self.archived_through if self.archived_through <= applied_through else BEFORE_LOG
 
     def joined(self, other: Safe, applied_through: Slot) -> Safe:
-        """With what was told later; of an earlier time the clock may have been wrong, and a slot that the log has not
-        gives way to any other."""
+        """Merge in the later report ``other``.
+
+        Its backup time always wins, because the clock may have been wrong before. The higher archive position wins,
+        unless the stored one is beyond ``applied_through``.
+        """
         archived_through = self.archived_through
         if other.archived_through:
             archived_through = max(self.archived_at(applied_through), other.archived_through)
@@ -103,43 +100,44 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def decode_meta(stored: bytes | None) -> Meta:
-    """As it is stored; None: nothing has been applied."""
+    """Decode a stored ``Meta`` record. None gives the record of an empty state."""
     return msgspec.msgpack.decode(stored, type=Meta) if stored else Meta()
 
 
 def read_meta(store: Records) -> Meta:
-    """As it was made durable last.
+    """Read the ``Meta`` record of the last flush.
 
-    Raises ``StorageError`` if a newer release wrote it: the log would lead elsewhere from there.
+    Raises:
+        StorageError: A newer release wrote the state, so this release could apply the log differently.
     """
     meta = decode_meta(store.get_record(META_KEY))
     if meta.apply_version > APPLY_VERSION:
         raise StorageError(
-            f"a newer release wrote this state: the replicated machine has version {meta.apply_version} there, and "
-            f"{APPLY_VERSION} in this program, which would make another state of its log. Nothing was changed. Use "
-            "the release that wrote it. A cluster goes back only to a backup from before its update (`replog restore`)."
+            f"a newer release wrote this state: its apply version is {meta.apply_version}, and this program has "
+            f"version {APPLY_VERSION}, which could apply the log differently. Nothing was changed. Use the release "
+            "that wrote the state. To downgrade, restore a backup from before the upgrade (`replog restore`)."
         )
     return meta
 
 
 def encode_meta(meta: Meta) -> bytes:
-    """As it is stored."""
+    """Encode a ``Meta`` record for storage."""
     return _encoder.encode(meta)
 
 
 def write_meta(store: StateStore, meta: Meta) -> None:
-    """For the next flush."""
+    """Write the ``Meta`` record. It becomes durable with the next flush."""
     store.put_record(META_KEY, encode_meta(meta))
 
 
 def read_membership(store: Records) -> Membership | None:
-    """The one in force where the state stands; None: there has been no change."""
+    """Read the membership stored with the state, or None if the membership has never changed."""
     stored = store.get_record(MEMBERSHIP_KEY)
     return decode_membership(stored) if stored else None
 
 
 def follow(store: StateStore, current: Membership | None, chosen: Membership) -> Membership | None:
-    """The one in force after ``chosen``: a barrier, or a change that came second, has no effect."""
+    """Store and return ``chosen`` if it is the next membership version; otherwise return ``current``."""
     if chosen.version != (current.version if current else 1) + 1:
         return current
     store.put_record(MEMBERSHIP_KEY, encode_value(chosen))
@@ -147,27 +145,28 @@ def follow(store: StateStore, current: Membership | None, chosen: Membership) ->
 
 
 def read_restored(store: StateStore) -> Restored | None:
-    """None: this is the state's first life."""
+    """Read which backup the state was restored from, or None if it was never restored."""
     stored = store.get_record(_RESTORED_KEY)
     return msgspec.msgpack.decode(stored, type=Restored) if stored else None
 
 
 def write_restored(store: StateStore, restored: Restored) -> None:
-    """For the next flush."""
+    """Write the ``Restored`` record. It becomes durable with the next flush."""
     store.put_record(_RESTORED_KEY, _encoder.encode(restored))
 
 
 def begin_life(store: StateStore, restored: Restored | None, first_batch: bytes) -> tuple[bytes, Restored | None]:
-    """Remember with which batch the cluster began; returns that, and ``restored`` as it is from there on.
+    """Store the hash of the cluster's first batch (its genesis). Return the hash and the updated ``restored``.
 
-    Raises ``StorageError`` if it is known to have begun with another one: the log is that of its former life.
+    Raises:
+        StorageError: The state already has a different genesis, so the log belongs to another cluster.
     """
     genesis, known = genesis_of(first_batch), store.get_record(GENESIS_KEY)
     if known and genesis != known:
         raise StorageError(
-            "the log here did not begin with the same command as the one of the cluster that this node has joined: it "
-            "was learned from a node of another cluster with the same name. Stop that one, and let this machine join "
-            "with a new directory (`replog join`)."
+            "this node's log did not begin with the same command as the log of the cluster that it joined: it was "
+            "copied from a node of another cluster with the same name. Stop that node, then join this machine again "
+            "with a new data directory (`replog join`)."
         )
     store.put_record(GENESIS_KEY, genesis)
     if restored is None:
@@ -178,9 +177,9 @@ def begin_life(store: StateStore, restored: Restored | None, first_batch: bytes)
 
 
 def read_settings(store: Records, options: SessionOptions) -> SessionSettings:
-    """Those in force where the state stands: the usual ones, until the log says others.
+    """Read the session settings that are in effect: the defaults, unless the log has changed them.
 
-    A release before ran it under those that its nodes were started with, which are taken to be ``options``.
+    An older release stored none and used the node's configuration, which is assumed to have been ``options``.
     """
     stored = store.get_record(_SETTINGS_KEY)
     if stored is None:
@@ -189,57 +188,57 @@ def read_settings(store: Records, options: SessionOptions) -> SessionSettings:
 
 
 def are_settings_told(store: StateStore, settings: SessionSettings) -> bool:
-    """Whether a replay of the log would come to ``settings``, too: not where a release before had others than usual."""
+    """Return whether replaying the log would yield ``settings``. False if an older release used non-default ones."""
     return store.get_record(_SETTINGS_KEY) is not None or settings == SessionSettings.of(SessionOptions())
 
 
-def settings_beside(folder: Path, options: SessionOptions) -> SessionSettings:
-    """``read_settings`` of a state that another process may be using; where nothing was applied yet, ``options``.
+def settings_beside(directory: Path, options: SessionOptions) -> SessionSettings:
+    """Read the session settings from a state that another process may have open. An empty state gives ``options``.
 
-    Raises ``StorageError`` and ``OSError``: it can't be read.
+    Raises:
+        StorageError, OSError: The state cannot be read.
     """
-    with records_beside(folder) as records:
+    with records_beside(directory) as records:
         is_begun = read_meta(records).applied_through > BEFORE_LOG
         return read_settings(records, options) if is_begun else SessionSettings.of(options)
 
 
 def write_settings(store: StateStore, settings: SessionSettings) -> None:
-    """For the next flush."""
+    """Write the session settings. They become durable with the next flush."""
     store.put_record(_SETTINGS_KEY, _encoder.encode(settings))
 
 
 def read_safe(store: StateStore) -> Safe:
-    """What was told last."""
+    """Read the latest reported backup time and archive position."""
     stored = store.get_record(_SAFE_KEY)
     return msgspec.msgpack.decode(stored, type=Safe) if stored else Safe()
 
 
 def write_safe(store: StateStore, safe: Safe | None) -> None:
-    """For the next flush; None: nothing is."""
+    """Write the backup and archive record, or delete it if ``safe`` is None. Durable with the next flush."""
     store.put_record(_SAFE_KEY, None if safe is None else _encoder.encode(safe))
 
 
 GAP_SLOTS: Final = 1_000_000_000
-"""How far above the saved state the log goes on. The life before may have gone on for long after it was saved, and must
-not have come so far: at 500 slots a second this is 23 days. A session's number has room for thousands of such gaps."""
+"""The number of slots skipped after a restore. It must exceed what the original cluster chose after the backup; at 500
+slots per second it lasts 23 days. Session ids have room for thousands of such gaps.
+"""
 
 
 def begin_new_life(store: StateStore, cluster: bytes) -> Meta:
-    """Let the state in ``store`` go on as that of a cluster of its own, durably; returns where it stands.
+    """Durably turn a restored state into the start of a new cluster, and return its new position.
 
-    Parameters
-    ----------
-    store: nothing in it waits to be flushed.
-    cluster: the id of the one that it comes from.
+    Args:
+        store: The restored state, with no unflushed changes.
+        cluster: The id of the cluster that the state comes from.
 
-    Raises
-    ------
-    Refused: it has applied nothing.
-    StorageError: it can't be written.
+    Raises:
+        Refused: The state has applied no slot.
+        StorageError: The state cannot be written.
     """
     before = read_meta(store)
     if not before.applied_through:
-        raise Refused("the state is that of a cluster that has not begun: there is nothing to bring back.")
+        raise Refused("there is nothing to restore: the state comes from a cluster that had not applied any slot.")
     position = Slot(before.applied_through + GAP_SLOTS)
     meta = Meta(position, before.log_time_ms, before.digest, position, before.digest)
     write_meta(store, meta)
@@ -252,8 +251,8 @@ def begin_new_life(store: StateStore, cluster: bytes) -> Meta:
 
 
 def flush(store: StateStore, applied_through: Slot) -> None:
-    """Make everything written so far durable, at once. Raises ``StorageError``."""
+    """Synchronously make all writes so far durable. Raise ``StorageError`` on failure."""
     is_begun = store.begin_flush(applied_through)
-    assert is_begun, "another flush is under way"
+    assert is_begun, "another flush is in progress"
     store.flush()
     store.end_flush()

@@ -1,7 +1,4 @@
-"""What becomes of a submission: each is told to the client as it stands here.
-
-Never: know links or frames.
-"""
+"""The possible outcomes of a submission. Each is sent to the client unchanged, as a wire message."""
 
 from __future__ import annotations
 
@@ -11,13 +8,12 @@ from replog.paxos.ballot import Slot
 
 
 class Replies(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=40):
-    """Replies to consecutive sequence numbers of one session that were applied in one slot.
+    """Replies to consecutive commands of one session that were applied in one slot.
 
-    Parameters
-    ----------
-    slot, first_offset: where ``first_sequence`` stands in the log; the others follow it.
-    failed: positions in ``replies`` whose command raised in ``apply``; the reply is then the error's text, which is
-        for people: it may differ between replicas.
+    Attributes:
+        slot, first_offset: The log position of the command ``first_sequence``. The other commands follow it.
+        failed: The indexes in ``replies`` of commands that raised in ``apply``. Their reply is the error text, which
+            may differ between replicas and is meant only for people.
     """
 
     session: int
@@ -34,16 +30,17 @@ class SessionOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class SessionGone(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=42):
-    """There is no such session of that key: it expired, was closed, or never was. Nothing of it will be run."""
+    """No session has this id and key: it expired, was closed or never existed. None of its commands will run."""
 
     session: int
 
 
 class SequenceGap(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=43):
-    """From ``expected`` on a submission was not run, and the client sends again from there.
+    """The commands from sequence number ``expected`` on did not run, and the client must resend them.
 
-    It skipped that number, or as much as is kept for a session is unacknowledged, or the slot had no room left.
-    ``acknowledged_below`` is that of the submission: one that left before the client last sent again is no news.
+    The submission skipped that number, or the session has too many unacknowledged replies, or the slot was full.
+    ``acknowledged_below`` is copied from the submission, so that the client can ignore a gap reported for a submission
+    older than its last resend.
     """
 
     session: int
@@ -52,15 +49,14 @@ class SequenceGap(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=43
 
 
 class SubmissionRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=44):
-    """A submission was not taken and will not be run.
+    """A submission was refused and will not run.
 
-    Parameters
-    ----------
-    session: as in the Submit.
-    first_sequence: of the refused submission (0 where there is none).
-    code: ``overloaded``, ``too_large``, ``storage_full``; ``malformed``, ``not_yours`` and ``not_allowed`` say the same
-        everywhere.
-    reason: one sentence for a person.
+    Attributes:
+        session: The session id from the Submit.
+        first_sequence: The submission's first sequence number, or 0 if it has none.
+        code: ``overloaded``, ``too_large`` or ``storage_full``; or ``malformed``, ``not_yours`` or ``not_allowed``,
+            which every node would also return.
+        reason: A human-readable sentence.
     """
 
     session: int

@@ -1,16 +1,11 @@
-"""Runs slots of the log through a state machine again, up to a slot or a moment, and makes what comes of it durable.
+"""Replays log slots through a state machine, up to a slot or a point in time, and flushes the result.
 
-The state machine was only named. Another one, or another version of it, leads to another state. The replicas' digests
-show it where they are known; else that commands fail is all there is to see.
+The operator names the state machine, and a wrong class or version produces a different state. The replicas' digests
+reveal that where they are known. Otherwise failing commands are the only sign.
 
-Never: let an interrupt from the keyboard look like a command that fails.
-
-An interrupt from the keyboard while a state machine runs comes out of it like an error of its own.
-
-A node's event loop keeps interrupts away from commands (``node.server.Node.guarded``); this is for what runs them
-without one.
-
-Never: lose an interrupt.
+A ``KeyboardInterrupt`` inside ``apply`` would look like the command's own error. A node keeps signals away from
+commands (``node.server.Node.guarded``). The context managers here do so for code without a node, and never lose an
+interrupt.
 """
 
 from __future__ import annotations
@@ -36,36 +31,36 @@ from .outcomes import Replies
 
 @contextmanager
 def interrupts_heard_later() -> Iterator[None]:
-    """Ctrl-C is heard at the end of this: no command is interrupted."""
-    heard: list[int] = []
+    """Defer Ctrl-C until the end of the block, so that no command is interrupted."""
+    received: list[int] = []
     try:
-        with _heard_by(lambda number, _frame: heard.append(number)):
+        with _sigint_handler(lambda number, _frame: received.append(number)):
             yield
     finally:
-        if heard:
+        if received:
             signal.raise_signal(signal.SIGINT)
 
 
 @contextmanager
 def interrupts_heard_again() -> Iterator[None]:
-    """Ctrl-C interrupts at once, and once more at the end of this: a command may have taken it for its own error."""
-    heard: list[int] = []
+    """Raise Ctrl-C immediately and again at the end of the block, in case a command swallowed it as its own error."""
+    received: list[int] = []
 
     def interrupt(number: int, _frame: FrameType | None) -> None:
-        heard.append(number)
+        received.append(number)
         raise KeyboardInterrupt
 
     try:
-        with _heard_by(interrupt):
+        with _sigint_handler(interrupt):
             yield
     finally:
-        if heard:
+        if received:
             signal.raise_signal(signal.SIGINT)
 
 
 @contextmanager
-def _heard_by(handler: object) -> Iterator[None]:
-    """In place of a handler of Python's; where there is none, or in another thread, nothing changes."""
+def _sigint_handler(handler: object) -> Iterator[None]:
+    """Install a SIGINT handler for the block. Do nothing outside the main thread, or if Python has no handler."""
     before = signal.getsignal(signal.SIGINT)
     if not callable(before) or threading.current_thread() is not threading.main_thread():
         yield
@@ -82,13 +77,12 @@ _UNFLUSHED_KEYS_MAX: Final = 250_000
 
 @attrs.frozen(kw_only=True)
 class Replayed:
-    """What came of the commands that were run again.
+    """The result of a replay.
 
-    Parameters
-    ----------
-    failed: how many of them raised in the state machine; such a command may have failed on the replicas, too.
-    first_failed_slot, first_error: where the first of those stands, and its text; 0, "": none has failed.
-    compared_through: the last slot behind which the state was seen to be the replicas'; 0: theirs is known nowhere.
+    Attributes:
+        failed: The number of commands that raised. They may have failed on the replicas too.
+        first_failed_slot, first_error: The slot and error text of the first such command; 0 and "" if none failed.
+        compared_through: The last slot at which the digest matched the replicas'; 0 if no digest was compared.
     """
 
     commands: int = 0
@@ -99,7 +93,7 @@ class Replayed:
 
     @property
     def is_doubtful(self) -> bool:
-        """Commands have failed, and nothing shows that they did so on the replicas."""
+        """Whether commands failed and no later digest confirms that they also failed on the replicas."""
         return self.compared_through < self.first_failed_slot
 
     def __str__(self) -> str:
@@ -108,11 +102,11 @@ class Replayed:
 
 
 def refuse_other_python(terms: Mapping[str, str]) -> None:
-    """Raises ``Refused`` if the log was run under another Python than this one (``machine_terms``)."""
+    """Raise ``Refused`` if the compatibility parameters ``terms`` name another Python version than this process's."""
     python = terms.get("Python", python_tag())
     if python != python_tag():
         raise Refused(
-            f"the log was run by Python {python}, and might lead elsewhere with {python_tag()}: use that one."
+            f"the log was run by Python {python}, and {python_tag()} might compute a different state; use {python}."
         )
 
 
@@ -124,20 +118,18 @@ def replay(
     until_ms: int | None = None,
     digests: Mapping[Slot, str] = MappingProxyType({}),
 ) -> Replayed:
-    """Apply ``slots``, which follow on what ``applier`` has applied.
+    """Apply ``slots``, which must continue from the Applier's position, and flush the state.
 
-    Parameters
-    ----------
-    through: the last one to apply; None: all.
-    until_ms: the last moment of log time, since 1970; None: all. Log time never falls, so what follows the first
-        later stamp is later, too.
-    digests: of the state that the replicas had behind some slots, in hex.
+    Args:
+        through: The last slot to apply, or None for no limit.
+        until_ms: The latest log time to apply, in Unix milliseconds, or None for no limit. Log time never decreases, so
+            the replay stops at the first later timestamp.
+        digests: The replicas' state digests after some slots, in hex.
 
-    Raises
-    ------
-    Refused: behind one of those the state is another one.
-    StorageError: the state can't be read or written.
-    KeyboardInterrupt: between two slots.
+    Raises:
+        Refused: The replayed state does not match one of ``digests``.
+        StorageError: The state cannot be read or written.
+        KeyboardInterrupt: Ctrl-C was pressed. It is raised only between slots.
     """
     first_failed_slot, first_error, compared_through = BEFORE_LOG, "", BEFORE_LOG
     for slot, value in slots:
@@ -172,7 +164,7 @@ def _compare(slot: Slot, own: str, theirs: str) -> None:
 
 
 def _first_error(slot: Slot, outcomes: Iterable[Outcome]) -> str:
-    """Of a slot in which a command has failed; it may have told what became of earlier ones, too."""
+    """Return the text of the first error in ``slot``, ignoring cached replies that come from earlier slots."""
     told = (message for _, message, _ in outcomes if isinstance(message, Replies) and message.slot == slot)
     return next(replies.replies[replies.failed[0]] for replies in told if replies.failed).decode()
 

@@ -1,8 +1,7 @@
-"""What stands around a submission's commands in a slot: sessions that open and close, repeats that are answered, gaps
-that are told.
+"""Applies the session rules to each submission: opens and closes sessions, deduplicates retries, and reports gaps.
 
-A session of the life before (``restoring``) runs nothing any more: what it asks for now may have been done in that life
-after the state was saved, so it must not be done a second time in this one.
+A session from before a restore (see ``metadata``) runs no new commands. The original cluster may have run them after
+the backup was made, and they must not run twice.
 """
 
 from __future__ import annotations
@@ -23,13 +22,12 @@ from .submissions import CloseSession, Commands, OpenSession, SessionSettings
 
 
 class SessionHandler:
-    """The door of one Applier's sessions.
+    """Decides which commands of a submission are new, and answers the duplicates from the session table.
 
-    Parameters
-    ----------
-    wanted: the settings that this node is started with.
-    restored: from what the state was restored, if it was.
-    store: of the state, where the settings are kept.
+    Args:
+        wanted: The session settings in this node's configuration.
+        restored: The backup that the state was restored from, if any.
+        store: The state store, which holds the settings that are in effect.
     """
 
     def __init__(
@@ -39,28 +37,28 @@ class SessionHandler:
         self._store = store
         self._wanted = wanted
         self._first_number = 0 if restored is None else Slot(restored.position + 1) << OFFSET_BITS
-        """Of this life."""
+        """The lowest session id since the last restore."""
         self.commands_repeated = 0
         self._are_settings_told = are_settings_told(store, self.settings)
-        """Whether the log says which are in force, or they are the usual ones."""
+        """Whether the settings in effect are recorded in the log or are the defaults."""
 
     @property
     def settings(self) -> SessionSettings:
-        """In force."""
+        """The session settings that are in effect."""
         return SessionSettings.of(self._sessions.options)
 
     def settings_to_tell(self) -> bytes:
-        """See ``Applier``."""
+        """Return the submission that puts this node's configured settings into effect; empty if they already are."""
         is_known = self._are_settings_told and self.settings == self._wanted
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
 
     def write_settings(self) -> None:
-        """For the next flush; a state without them is one whose log has to be told."""
+        """Write the settings for the next flush, unless the log has yet to record them."""
         if self._are_settings_told:
             write_settings(self._store, self.settings)
 
     def apply(self, submission: OpenSession | CloseSession | SessionSettings, run: SlotRun, time_ms: int) -> None:
-        """Open or close a session, or follow what the log says of all of them."""
+        """Open a session, close a session, or change the session settings."""
         match submission:
             case OpenSession(key):
                 self._open(key, run, time_ms)
@@ -73,7 +71,7 @@ class SessionHandler:
                 self._are_settings_told = True
 
     def _open(self, key: bytes, run: SlotRun, time_ms: int) -> None:
-        """A session's id is its place, so without a place there is none."""
+        """Open a session. Its id is its slot and offset, so a full slot must refuse it."""
         if not run.room:
             run.tell(key, SubmissionRefused(0, 0, "overloaded", "the slot has no room for another session; ask again"))
             return
@@ -81,25 +79,25 @@ class SessionHandler:
         run.tell(key, SessionOpened(key, session.number))
         run.offset += 1
 
-    def _is_over(self, session: Session) -> bool:
-        """Whether it is of the life before."""
+    def _predates_restore(self, session: Session) -> bool:
+        """Return whether the session was opened before the last restore."""
         return session.number < self._first_number
 
     def entered(self, submission: Commands, run: SlotRun) -> Session | None:
-        """The session that a submission is of; None if nothing comes of it, which is then told."""
+        """Return the submission's session, or report ``SessionGone`` or ``SequenceGap`` and return None."""
         session = self._sessions.find(submission.session, submission.key)
         if session is None:
             run.tell(submission.key, SessionGone(submission.session))
             return None
         first, expected = submission.first_sequence, session.last_sequence + 1
-        is_ahead = first > expected and not self._is_over(session)
+        is_ahead = first > expected and not self._predates_restore(session)
         if is_ahead or run.offset + len(submission.payloads) > SLOT_COMMANDS_MAX or run.is_full:
             run.tell(session.key, SequenceGap(session.number, min(first, expected), submission.acknowledged_below))
             return None
         return session
 
     def answer_again(self, submission: Commands, session: Session, run: SlotRun) -> Iterator[None]:
-        """Answer what ran before, piece by piece: there may be as many of them as commands."""
+        """Answer duplicate commands with their cached replies. Yields before each group, since there may be many."""
         first = submission.first_sequence
         repeated = min(session.last_sequence + 1 - first, len(submission.payloads))
         if repeated > 0:
@@ -109,11 +107,11 @@ class SessionHandler:
                 run.tell(session.key, replies, weight)
 
     def admitted(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
-        """What comes behind that; None if nothing may be run of it."""
+        """Return the new commands that the session has capacity to run, or None if the session predates a restore."""
         expected = session.last_sequence + 1
         repeated, acknowledged_below = expected - submission.first_sequence, submission.acknowledged_below
         payloads = submission.payloads[repeated:] if repeated > 0 else submission.payloads
-        if self._is_over(session):
+        if self._predates_restore(session):
             if payloads:
                 run.tell(session.key, SessionGone(session.number))
             return None
@@ -124,5 +122,5 @@ class SessionHandler:
         return payloads
 
     def tell_gap(self, submission: Commands, session: Session, run: SlotRun) -> None:
-        """From where on the client has to send again."""
+        """Report the sequence number from which the client must resend."""
         run.tell(session.key, SequenceGap(session.number, session.last_sequence + 1, submission.acknowledged_below))

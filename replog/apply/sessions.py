@@ -1,13 +1,16 @@
-"""Sessions: what makes a retried command run once.
+"""The replicated session table, which makes a retried command run only once (Ongaro, section 6.3).
 
-A session's id is its place in the log, so it is never used again. It belongs to whoever
-holds the secret behind its key (``submissions``). Its commands carry consecutive sequence numbers;
-the table remembers the last one that ran and the replies the client has not acknowledged. None of these is let go: when
-too much is kept, no more of the session is run until the client has acknowledged some. Where all sessions together keep
-too much, those that keep the most go as a whole. Everything here happens in log order on log time alone, so every
-replica has the same table (Ongaro, section 6.3, for the idea; ids and expiry are our own).
+A session's commands carry consecutive sequence numbers. The table holds the last number that ran and the replies that
+the client has not acknowledged. A command at or below that number is a retry, and gets its cached reply instead of
+running again.
 
-Never: read a clock.
+A session's id is its position in the log, so ids are never reused. The session belongs to the client that has the
+secret for its key (``submissions``).
+
+A single reply is never evicted. A session with too many cached replies runs no more commands until the client
+acknowledges some. If all sessions together cache too much, the largest ones are evicted whole. The table changes only
+in log order and uses log time, never a clock, so it is the same on every replica. The ids and the expiry differ from
+Ongaro's design.
 """
 
 from __future__ import annotations
@@ -30,21 +33,20 @@ from .outcomes import Replies
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class SessionOptions:
-    """Limits of the session table; the same on every member, since expiry must be the same everywhere."""
+    """The limits of the session table. They must be the same on every member, so that expiry is deterministic."""
 
     sessions_max: int = attrs.field(default=10_000, validator=ge(1))
-    """More sessions than this: one that never ran a command goes, or else the least recently applied one."""
+    """The most open sessions. A new one evicts a session that never ran a command, or else the least recently used."""
     session_idle_max_s: int = attrs.field(default=3_600, validator=ge(1))
-    """A session that applied nothing for this much log time goes."""
+    """A session expires after this much log time without a submission."""
     replies_kept_max: int = attrs.field(default=65_536, validator=ge(1))
-    """Unacknowledged replies kept for one session; with so many no more of it is run until some are acknowledged."""
+    """The most unacknowledged replies per session. At the limit, its commands wait until replies are acknowledged."""
     digest_interval_slots: int = attrs.field(default=16, validator=ge(1))
-    """Digests are compared between replicas at multiples of this."""
+    """Replicas compare their state digests at slots that are multiples of this number."""
 
 
 class CachedReplies(msgspec.Struct, array_like=True, gc=False):
-    """Replies of one slot, or a piece of them, that the client has not acknowledged; the same on every replica but for
-    the texts of those that failed."""
+    """Consecutive unacknowledged replies from one slot. They are equal on all replicas, except for error texts."""
 
     first_sequence: int
     slot: Slot
@@ -52,7 +54,7 @@ class CachedReplies(msgspec.Struct, array_like=True, gc=False):
     replies: list[bytes]
     failed: list[int]
     weight_bytes: int
-    """Of all replies together; a failed one counts as ``FAILURE_BYTES_MAX``."""
+    """The total size of the replies. A failed one counts as ``FAILURE_BYTES_MAX``."""
 
     @property
     def last_sequence(self) -> int:
@@ -63,7 +65,7 @@ _FIRST_SEQUENCE, _LAST_SEQUENCE = attrgetter("first_sequence"), attrgetter("last
 
 
 class _Record(msgspec.Struct, array_like=True):
-    """A session as it is stored."""
+    """The stored form of a session."""
 
     key: bytes
     last_sequence: int
@@ -74,7 +76,7 @@ class _Record(msgspec.Struct, array_like=True):
 
 
 class Session:
-    """One client's place in the log."""
+    """One client's session: its last sequence number and its cached replies."""
 
     __slots__ = (
         "counted_bytes",
@@ -97,18 +99,18 @@ class Session:
         self.last_rank = 0
         self.last_time_ms = 0
         self.kept: list[CachedReplies] = []
-        """Ascending and without gaps."""
+        """The unacknowledged replies, ascending by sequence number and without gaps."""
         self.kept_count = 0
         self.kept_bytes = 0
         self.counted_bytes = 0
-        """What of ``kept_bytes`` is in the sum over all sessions."""
+        """The value of ``kept_bytes`` that the table's total currently includes."""
 
     def room(self, replies_kept_max: int) -> int:
-        """How many more commands may be run before the client has acknowledged some."""
+        """Return how many more commands may run before the client must acknowledge replies."""
         return replies_kept_max - self.kept_count if self.kept_bytes < REPLIES_KEPT_BYTES_MAX else 0
 
     def keep(self, kept: CachedReplies) -> None:
-        """Remember replies until the client acknowledges them."""
+        """Cache replies until the client acknowledges them, and advance the last sequence number."""
         count = len(kept.replies)
         self.kept.append(kept)
         self.kept_count += count
@@ -116,7 +118,7 @@ class Session:
         self.last_sequence += count
 
     def forget_below(self, acknowledged_below: int) -> None:
-        """The client has these replies."""
+        """Drop the cached groups of replies that the client has fully acknowledged."""
         gone = 0
         for oldest in self.kept:
             if oldest.first_sequence + len(oldest.replies) > acknowledged_below:
@@ -128,9 +130,9 @@ class Session:
             del self.kept[:gone]
 
     def replies(self, first_sequence: int, last_sequence: int) -> Iterator[tuple[Replies, int]]:
-        """What was answered the first time, as far as it is kept, and at most how much each piece weighs.
+        """Yield the cached replies in a range of sequence numbers, in groups, each with an upper bound on its size.
 
-        A client may ask for one reply thousands of times in a slot, so what is kept beside it must cost nothing.
+        This uses binary search, because a client may request one reply thousands of times in a slot.
         """
         start = bisect_left(self.kept, first_sequence, key=_LAST_SEQUENCE)
         stop = bisect_right(self.kept, last_sequence, key=_FIRST_SEQUENCE)
@@ -140,7 +142,7 @@ class Session:
 
 
 def _part(kept: CachedReplies, session: int, first: int, last: int) -> Replies:
-    """Those from ``first`` to ``last``, as they were told."""
+    """Return the cached replies from sequence number ``first`` to ``last`` as a message."""
     start, stop = first - kept.first_sequence, last - kept.first_sequence + 1
     failed = kept.failed[bisect_left(kept.failed, start) : bisect_left(kept.failed, stop)]
     return Replies(
@@ -158,21 +160,22 @@ _decoder = msgspec.msgpack.Decoder(_Record)
 
 
 class Sessions:
-    """All open sessions, least recently applied first."""
+    """The table of open sessions, least recently used first."""
 
     def __init__(self, options: SessionOptions, stored: Iterable[tuple[int, bytes]]) -> None:
         self.options = options
-        """In force: the log says which."""
+        """The limits that are in effect. An entry in the log can change them."""
         self.evicts_unused_first = True
         """False while slots of the first release are replayed: it evicted the least recently applied session."""
         sessions = [_decode(number, data) for number, data in stored]
         sessions.sort(key=lambda session: (session.last_slot, session.last_rank))
         self._open = OrderedDict((session.number, session) for session in sessions)
-        """Sessions leave at the front, often thousands at a time, and a plain dict steps over those that have left each
-        time that it is asked for its first one."""
+        """An OrderedDict, because a plain dict is slow to find its first item after thousands of deletions at the
+        front.
+        """
         self._by_key: dict[bytes, int] = {session.key: session.number for session in sessions}
         self._unused = OrderedDict((session.number, None) for session in sessions if not session.last_sequence)
-        """Those that never ran a command, in the same order: opening them costs nothing, so they go first."""
+        """The sessions that never ran a command, in the same order. They are cheap to reopen and are evicted first."""
         self._kept_bytes = 0
         for session in sessions:
             self._count(session)
@@ -180,7 +183,7 @@ class Sessions:
         self._last_slot = BEFORE_LOG
         self._last_rank = 0
         self.expired = 0
-        """Let go of for being idle, since this process has this state."""
+        """The number of idle sessions that have expired since this table was loaded."""
 
     def __len__(self) -> int:
         return len(self._open)
@@ -190,12 +193,12 @@ class Sessions:
         return self._open.get(number)
 
     def find(self, number: int, key: bytes) -> Session | None:
-        """The session of this number, for whoever has its key. Keys are no secrets (``submissions``)."""
+        """Return the session with this id if its key matches, or None. Keys are not secret (``submissions``)."""
         session = self._open.get(number)
         return session if session is not None and session.key == key else None
 
     def open(self, key: bytes, slot: Slot, offset: int, time_ms: int) -> Session:
-        """Open a session at this place; a key that is open already answers with its session."""
+        """Open a session at this log position. If ``key`` already has a session, return that one."""
         number = self._by_key.get(key)
         if number is not None:
             session = self._open[number]
@@ -217,10 +220,10 @@ class Sessions:
             self.close(next(iter(self._open)))
 
     def touch(self, session: Session, slot: Slot, time_ms: int) -> None:
-        """The session applied something: it is the most recent one.
+        """Mark the session as the most recently used one, and enforce the limit on cached replies.
 
-        Its rank within the slot is kept, because a repeated submission takes no place of its own in the log: two
-        sessions at one place would come back from the store in another order than the one they were applied in.
+        The session's rank within the slot is stored, because a duplicate submission has no offset of its own. Without
+        the rank, two sessions could be reloaded in a different order.
         """
         self._last_rank = self._last_rank + 1 if slot == self._last_slot else 0
         self._last_slot = slot
@@ -234,14 +237,14 @@ class Sessions:
         self._changed.add(session.number)
         self._count(session)
         if self._kept_bytes > ALL_REPLIES_KEPT_BYTES_MAX:
-            self._let_go_of_the_heaviest()
+            self._evict_largest()
 
     def _count(self, session: Session) -> None:
         self._kept_bytes += session.kept_bytes - session.counted_bytes
         session.counted_bytes = session.kept_bytes
 
-    def _let_go_of_the_heaviest(self) -> None:
-        """As many as make some room, so that this is seldom done; of two that keep as much the less recent one."""
+    def _evict_largest(self) -> None:
+        """Evict the sessions with the most cached bytes, oldest first on ties, until an eighth of the limit is free."""
         goal = ALL_REPLIES_KEPT_BYTES_MAX - ALL_REPLIES_KEPT_BYTES_MAX // 8
         heaviest = sorted(self._open.values(), key=lambda each: (-each.kept_bytes, each.last_slot, each.last_rank))
         for session in heaviest:
@@ -257,7 +260,7 @@ class Sessions:
         self._changed.add(number)
 
     def expire(self, time_ms: int) -> None:
-        """Let go of every session idle for too long in log time."""
+        """Close every session that has been idle for longer than ``session_idle_max_s`` of log time."""
         idle_max_ms = self.options.session_idle_max_s * 1000
         while self._open:
             oldest = next(iter(self._open.values()))
@@ -267,15 +270,15 @@ class Sessions:
             self.expired += 1
 
     def resume(self, time_ms: int) -> None:
-        """Log time stood still and goes on at ``time_ms``: nobody could speak meanwhile, so nobody was idle."""
+        """Reset all idle timers to ``time_ms`` after a restore, since clients could not connect during the outage."""
         for session in self._open.values():
             session.last_time_ms = time_ms
             self._changed.add(session.number)
 
     def take_changes(self) -> Iterator[tuple[int, bytes | None]]:
-        """What has changed since the last call, as it is to be stored (None: gone).
+        """Return the id and stored form of each session that changed since the last call; None marks a closed one.
 
-        It is encoded as it is gone through, by any thread: with all replies that are kept it may take a second.
+        The iterator encodes lazily and may be consumed on another thread, because encoding can take a second.
         """
         changed = [(number, self._open.get(number)) for number in sorted(self._changed)]
         records = [(number, None if session is None else _record(session)) for number, session in changed]
@@ -284,7 +287,7 @@ class Sessions:
 
 
 def _record(session: Session) -> _Record:
-    """As it is now; the pieces of its replies never change."""
+    """Copy a session for storage. A shallow copy is enough, because cached replies are never modified."""
     return _Record(
         session.key,
         session.last_sequence,

@@ -1,15 +1,14 @@
-"""What a state machine may do with the state, checked where it is called.
+"""The state objects that a state machine receives, with validation of every call.
 
-``apply`` gets a ``StagedState``, whose writes wait until their command has succeeded; ``query`` gets a ``Reader``. Both
-refuse at once what no store could keep, with the same rules over every store: a mistake is then an error of the command
-that made it, the same on every replica, and never a failure of a flush that comes later.
+``apply`` gets a ``StagedState``, which buffers writes until the command succeeds, and ``query`` gets a ``Reader``. Both
+reject invalid keys and values immediately, by the same rules for every store. A mistake therefore fails its own command
+on every replica, and never a later flush.
 
-Rules protected: what a command reads depends on the log alone (nothing is read from what an earlier command or a query
-left open, nothing is written outside ``apply``); what the store itself could not read is remembered, because a state
-machine that swallows that error would answer something that the log does not say.
+What a command reads depends only on the log: scans end with their command or query, and nothing can be written outside
+``apply``. Storage errors are recorded, because a state machine that swallowed one would return a wrong reply.
 
-How many frames a store needs to find a row depends on whether it has been flushed, which is another moment on every
-replica. So a command that is near the end of its stack reads with some more of it: it may read wherever it may call.
+The stack depth of a store lookup depends on whether the row has been flushed, which differs between replicas. A lookup
+that overflows the stack is therefore retried with a higher recursion limit.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ _Window = Callable[[bytes, bytes | None, int, bool], Window]
 _T = TypeVar("_T")
 
 _STORE_FRAMES: Final = 100
-"""More than any store goes down."""
+"""More stack frames than any store lookup uses."""
 _NO_WRITES: Final = "a query can't write: submit a command, and write in apply"
 SMALL_VALUE_BYTES = 1024
-"""Values up to this are bounded by the number of a command's writes, larger ones are added up."""
+"""Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
 
 class _ClosedStore:
-    """Stands in for the store behind the query that a view was given to: whoever kept it learns that here."""
+    """Replaces a view's store after its query has ended, so that any later use raises an error."""
 
     def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RuntimeError("a view works inside the query that it was given to, and nowhere else")
@@ -50,18 +49,18 @@ _CLOSED_STORE: Final[Any] = _ClosedStore()
 
 
 class Reader:
-    """A StateView over a store, until it is closed."""
+    """A read-only ``StateView`` of a store, valid until it is closed."""
 
     __slots__ = ("_scans", "_store", "failure", "misuse")
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self._scans: set[ref[Rows]] = set()
-        """Those that somebody still has; one that was let go of holds no rows any more."""
+        """Weak references to the open scans, so that an abandoned scan frees its rows."""
         self.failure: StorageError | None = None
-        """The first error that the store itself raised; whatever was answered since may be wrong."""
+        """The first error that the store raised. Any reply computed since then may be wrong."""
         self.misuse = ""
-        """The first call that was refused, for whoever checks a state machine."""
+        """The first invalid call, reported by the tools that check a state machine."""
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...
@@ -70,7 +69,7 @@ class Reader:
     def get(self, key: bytes, default: bytes) -> bytes: ...
 
     def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
-        """See ``StateView.get``."""
+        """Return the value of ``key``, or ``default``. See ``StateView.get``."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("get", key)
         try:
@@ -83,7 +82,7 @@ class Reader:
     def scan(
         self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
     ) -> Rows:
-        """See ``StateView.scan``."""
+        """Iterate over a range of keys and their values. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
         return self._scan(self._store.window, first, last, is_reverse)
 
@@ -93,15 +92,15 @@ class Reader:
         return rows
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Only a ``State`` has it."""
+        """Raise ``TypeError``, because a query must not write."""
         raise TypeError(_NO_WRITES)
 
     def delete(self, key: bytes) -> None:
-        """Only a ``State`` has it."""
+        """Raise ``TypeError``, because a query must not write."""
         raise TypeError(_NO_WRITES)
 
     def close(self) -> None:
-        """The query is over: nothing is read any more, and the iterators that it left open end."""
+        """Invalidate the view and close its open scans. Call when the query ends."""
         self._store = _CLOSED_STORE
         if self._scans:
             self._end_scans()
@@ -112,7 +111,7 @@ class Reader:
             try:
                 if rows is not None:
                     rows.close()
-            except ValueError:  # a thread that was left behind is reading it at this moment
+            except ValueError:  # a thread started by the state machine is still reading the scan
                 self.misuse = self.misuse or "a scan was read in another thread, after its command or query"
         self._scans.clear()
 
@@ -143,7 +142,7 @@ class Reader:
 
 
 class _Closed(dict[bytes, bytes | None]):
-    """Stands in for what is staged while no command runs: whoever kept the state learns that here."""
+    """Replaces the write buffer while no command runs, so that any use of a leaked state object raises an error."""
 
     def _refuse(self, *_: object) -> NoReturn:
         raise RuntimeError("a state works inside the apply that it was given to, and nowhere else")
@@ -155,10 +154,10 @@ _CLOSED = _Closed()
 
 
 class StagedState(Reader):
-    """A State whose writes wait until their command has succeeded.
+    """A ``State`` that buffers a command's writes until the command succeeds.
 
-    The Applier calls ``begin`` before the commands of a slot and ``end`` after them. After each command it takes
-    what is ``staged`` and, if it ``is_untidy``, lets it ``forget`` what the command left behind.
+    The Applier calls ``begin`` before it runs commands and ``end`` afterwards. After each command, ``CommandLoop``
+    takes the ``staged`` writes and calls ``forget`` if ``is_untidy`` is set.
     """
 
     __slots__ = ("_own", "_usual_writes", "is_untidy", "large_bytes", "staged")
@@ -169,27 +168,28 @@ class StagedState(Reader):
         self.is_untidy = False
         self.large_bytes = 0
         self._own: Generation | None = None
-        """What is staged, as scans see it; made by the first one over it, which is told of each write from then on."""
+        """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
         self._usual_writes = WRITES_MAX
-        """With fewer keys a small row is put without a further look; 0 where a scan has to know of it."""
+        """The fast path applies while fewer keys than this are staged. It is 0 while scans must be notified of writes.
+        """
 
     def begin(self) -> None:
-        """Commands are run from here on; only now may anything be read or written."""
+        """Allow reads and writes until ``end`` is called."""
         self.staged = {}
 
     def end(self) -> None:
-        """No command is run any more, or not now."""
+        """Reject all reads and writes until the next ``begin``."""
         self.staged = _CLOSED
 
     def successor(self) -> StagedState:
-        """Takes this one's place, which some command has kept: it works no more."""
+        """Invalidate this object, which a command has kept a reference to, and return its replacement."""
         successor = StagedState(self._store)
         successor.failure, successor.misuse = self.failure, self.misuse
         successor.staged, self.staged = self.staged, _CLOSED
         return successor
 
     def forget(self) -> None:
-        """One command is over: the iterators that it left open end."""
+        """Close the scans that the last command left open, and reset the per-command counters."""
         self._end_scans()
         self._own, self._usual_writes = None, WRITES_MAX
         self.large_bytes = 0
@@ -202,7 +202,7 @@ class StagedState(Reader):
     def get(self, key: bytes, default: bytes) -> bytes: ...
 
     def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
-        """See ``StateView.get``."""
+        """Return the value of ``key``, including this command's own writes, or ``default``. See ``StateView.get``."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("get", key)
         if key in self.staged:
@@ -213,7 +213,7 @@ class StagedState(Reader):
                     value = self._store.get(key)
                 except RecursionError:
                     limit = get_limit()
-                    set_limit(limit)  # raises where it could not be given back, before it is raised
+                    set_limit(limit)  # raises now if the limit could not be restored at this depth
                     set_limit(limit + _STORE_FRAMES)
                     try:
                         value = self._store.get(key)
@@ -225,7 +225,7 @@ class StagedState(Reader):
         return default if value is None else value
 
     def put(self, key: bytes, value: bytes) -> None:
-        """See ``State.put``."""
+        """Stage a write of ``value`` to ``key``. See ``State.put``."""
         staged = self.staged
         if (
             type(key) is bytes
@@ -240,7 +240,7 @@ class StagedState(Reader):
             self._put_unusual(key, value)
 
     def _put_unusual(self, key: bytes, value: bytes) -> None:
-        """What is no key, no value, large, one of very many, or maybe in the way of a scan."""
+        """Handle the slow path of ``put``: invalid arguments, a large value, very many writes, or an open scan."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("put", key)
         self._check_room(key)
@@ -249,7 +249,7 @@ class StagedState(Reader):
         self._write(key, value)
 
     def delete(self, key: bytes) -> None:
-        """See ``State.delete``."""
+        """Stage the deletion of ``key``. See ``State.delete``."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("delete", key)
         if len(self.staged) < self._usual_writes:
@@ -259,7 +259,7 @@ class StagedState(Reader):
             self._write(key, None)
 
     def _write(self, key: bytes, value: bytes | None) -> None:
-        """With enough stack for what scans have to be told: how much that is depends on when each was let go of."""
+        """Stage a write and notify open scans. That gets extra stack, since its depth depends on garbage collection."""
         if self._own is None:
             self.staged[key] = value
         else:
@@ -268,9 +268,9 @@ class StagedState(Reader):
     def scan(
         self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
     ) -> Rows:
-        """See ``StateView.scan``."""
+        """Iterate over a range of keys, including this command's own writes. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
-        self.is_untidy = True  # first: an error in here must leave nothing that is not forgotten
+        self.is_untidy = True  # set first, so that ``forget`` runs even if the rest of this method raises
         if not len(self.staged):
             return self._scan(self._store.window, first, last, is_reverse)
         self._own, self._usual_writes = self._own or Generation(self.staged), 0
@@ -300,10 +300,10 @@ class StagedState(Reader):
 
 
 def scan_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes | None]:
-    """The half-open key range that a scan's arguments mean together.
+    """Convert a scan's arguments to one half-open key range.
 
-    A bound may be longer than any key, like one that begins behind the last key of a page; one byte more than a key
-    has is as good as all of them, and every store takes that.
+    A bound may be longer than any key, such as one that starts just after the last key of a page. It is truncated to
+    the longest key plus one byte, which selects the same keys and which every store accepts.
     """
     last = _after_prefix(prefix)
     if stop is not None and (last is None or stop < last):
@@ -313,12 +313,12 @@ def scan_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[
 
 
 def _with_stack(call: Callable[..., _T], *arguments: Any) -> _T:
-    """Call with some more stack where there is too little. An error in the middle has changed nothing for the worse."""
+    """Call a function, and retry with a higher recursion limit if it overflows. The function must be safe to retry."""
     try:
         return call(*arguments)
     except RecursionError:
         limit = get_limit()
-        set_limit(limit)  # raises where it could not be given back, before it is raised
+        set_limit(limit)  # raises now if the limit could not be restored at this depth
         set_limit(limit + _STORE_FRAMES)
         try:
             return call(*arguments)
@@ -327,6 +327,6 @@ def _with_stack(call: Callable[..., _T], *arguments: Any) -> _T:
 
 
 def _after_prefix(prefix: bytes) -> bytes | None:
-    """The first key that is above every key under ``prefix``; None if there is none."""
+    """Return the lowest key above all keys that start with ``prefix``, or None if there is none."""
     trimmed = prefix.rstrip(b"\xff")
     return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None

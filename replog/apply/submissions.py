@@ -1,19 +1,16 @@
-"""What a client's submission looks like inside a slot, and whose a session is.
+"""The format of client submissions in the log, and the keys that prove ownership of a session.
 
-A submission leaves its client as bytes, stays opaque through leader, links and disks, and is decoded once on
-every replica, by the Applier. All commands of one client that wait together are one submission, so between the two
-ends the work is per submission, not per command.
+A client encodes a submission once. The leader, the network and the log treat it as opaque bytes, and each replica's
+Applier decodes it once. A client puts all its waiting commands in one submission, so the work in between is per
+submission and not per command.
 
-Whose a session is. A client makes a secret of 16 random bytes and shows it with everything it submits; the log holds
-only the key that follows from it (``session_key``). The node that is asked compares the two before it proposes
-(``wire.client_messages.admit``), the Applier compares the key with the session's, and answers are sent to whoever
-showed the secret behind the key. So neither a session's id, which anybody can guess, nor the log, which anybody can
-follow, helps a stranger.
+A client generates a secret of 16 random bytes and sends it with every submission. The log holds only the key derived
+from the secret (``session_key``). The receiving node checks the secret against the key before it proposes
+(``wire.client_messages.admit``), the Applier checks the key against the session, and replies go to the client that
+presented the secret. Guessing a session id or reading the log is therefore not enough to use a session.
 
-Where a client's name is proved the key follows from the name, too. So the secret is of use to nobody else, and no
-replica needs to know a name: who is asked before the log knows it, and the log holds the key.
-
-Never: know links or frames.
+If the client's identity is authenticated, the key is derived from that identity too. The secret is then useless to
+other clients, and the log needs no client names.
 """
 
 from __future__ import annotations
@@ -33,13 +30,12 @@ Key = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
 Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 
 ENVELOPE_BYTES = 80
-"""What a submission may add to its payloads: session, numbers, lengths and key."""
+"""The most bytes that a submission adds to its payloads, for the session id, numbers, lengths and key."""
 
 
 @functools.lru_cache(maxsize=16_384)
 def session_key(secret: bytes, name: str = "") -> bytes:
-    """The key of the session whose client holds this secret and is called so; the last ones are remembered, as each is
-    asked for again with every submission."""
+    """Derive a session key from a client's secret and identity. Cached, because every submission needs it."""
     if name:
         return hashlib.blake2b(name.encode(), key=secret, digest_size=KEY_BYTES, person=b"replog session").digest()
     return hashlib.blake2b(secret, digest_size=KEY_BYTES, person=b"replog session").digest()
@@ -48,13 +44,12 @@ def session_key(secret: bytes, name: str = "") -> bytes:
 class Commands(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
     """Commands of one session with consecutive sequence numbers.
 
-    Parameters
-    ----------
-    session: the session's id, as ``SessionOpened`` gave it.
-    first_sequence: sequence number of ``payloads[0]``; numbers start at 1 and have no gaps.
-    acknowledged_below: the client has the replies to every sequence number below this one, so they may go.
-    payloads: the commands, opaque to everything but the state machine.
-    key: the session's key.
+    Attributes:
+        session: The session id from ``SessionOpened``.
+        first_sequence: The sequence number of ``payloads[0]``. Numbers start at 1 and have no gaps.
+        acknowledged_below: The client has received all replies below this number, so replicas may drop them.
+        payloads: The commands, which only the state machine interprets.
+        key: The session's key.
     """
 
     session: Number
@@ -65,28 +60,27 @@ class Commands(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
 
 
 class OpenSession(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """Opens the session of a key. One that is open already is answered with its id, so a retry is harmless."""
+    """Opens a session for ``key``. If the key already has one, the reply is its id, so a retry is harmless."""
 
     key: Key
 
 
 class CloseSession(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """Ends a session and lets go of what is kept for it."""
+    """Closes a session and drops its cached replies."""
 
     session: Number
     key: Key
 
 
 NOBODYS_KEY: Final = bytes(KEY_BYTES)
-"""No secret is known that has it."""
+"""A session key for which no secret is known."""
 Setting = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
 
 
 class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """The ``SessionOptions`` that are in force from here on; a leader says it, and no client may
-    (``ClientSubmission``).
+    """A log entry that sets the session limits for all later slots. Only a leader may propose it.
 
-    They decide what is run, so a replay has to know under which the log was run the first time.
+    The limits decide which commands run, so they are in the log for a replay to use the same ones.
     """
 
     sessions_max: Setting
@@ -96,11 +90,11 @@ class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
 
     @classmethod
     def of(cls, options: SessionOptions) -> SessionSettings:
-        """Those of ``options`` that decide what is run."""
+        """Extract the settings that affect which commands run from ``options``."""
         return cls(options.sessions_max, options.session_idle_max_s, options.replies_kept_max)
 
     def over(self, options: SessionOptions) -> SessionOptions:
-        """``options`` with these in their place."""
+        """Return a copy of ``options`` with these settings applied."""
         return attrs.evolve(
             options,
             sessions_max=self.sessions_max,
@@ -110,31 +104,31 @@ class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
 
 
 ClientSubmission = Commands | OpenSession | CloseSession
-"""What a client may have proposed. The rest is a leader's to say: a key says whose a session is, and is no proof of
-anything that concerns all of them."""
+"""The submissions that a client may send. Settings affect all sessions, so a session key cannot authorise them."""
 Submission = ClientSubmission | SessionSettings
 
 
 class MalformedSubmission(Exception):
-    """Bytes that are no submission of this version."""
+    """The bytes are not a submission that this release can decode."""
 
 
 _submission_decoder: msgspec.msgpack.Decoder[Submission] = msgspec.msgpack.Decoder(Submission)
 _SUBMISSION_STARTS = frozenset({b"\x96\x00", b"\x92\x01", b"\x93\x02", b"\x95\x03"})
-"""An array of exactly the fields that its tag has, and the tag."""
+"""The valid first two bytes of a submission: the msgpack array length and the tag."""
 
 
 def decode_submission(data: bytes) -> Submission:
-    """The submission that these bytes are; the verdict depends on the bytes alone.
+    """Decode a submission. The result depends only on the bytes.
 
-    The decoder skips fields that it does not know, however deep they are nested, for which it needs the interpreter's
-    stack: there the verdict would depend on who asks. So the number of fields is looked at first. What is left has no
-    room for nesting, and every number and length its limit.
+    The decoder skips unknown fields recursively, so deep nesting would fail or not depending on the caller's stack
+    depth. The field count is therefore checked first. The known fields allow no nesting, and every number and length
+    has a limit.
 
-    Raises ``MalformedSubmission`` and nothing else.
+    Raises:
+        MalformedSubmission: The bytes are invalid. No other exception is raised.
     """
     if data[:2] not in _SUBMISSION_STARTS:
-        raise MalformedSubmission("it does not begin as a submission of this version does")
+        raise MalformedSubmission("the first bytes match no submission type that this release knows")
     try:
         return _submission_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -142,10 +136,10 @@ def decode_submission(data: bytes) -> Submission:
 
 
 def session_of(submission: Submission) -> int:
-    """The session that it speaks for; 0 where there is none yet."""
+    """Return the submission's session id, or 0 if it has none."""
     return submission.session if isinstance(submission, (Commands, CloseSession)) else 0
 
 
 def first_sequence_of(submission: Submission) -> int:
-    """As in ``outcomes.Refused``."""
+    """Return the submission's first sequence number, or 0 if it contains no commands."""
     return submission.first_sequence if isinstance(submission, Commands) else 0

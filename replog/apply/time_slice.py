@@ -1,9 +1,7 @@
-"""How much of a slot is run between two looks at the clock.
+"""Time slicing: decides how much of a slot is applied between two checks of the clock.
 
-Whatever a slot holds counts: a command that is run, an answer that is given again, a submission of which nothing is
-run. Else one that holds much of it would hold a node up, and every other one at the same time.
-
-Never: change what comes of a slot.
+Every unit of work counts: a command, a cached reply, or a submission that runs nothing. Otherwise one large slot could
+block the event loops of all nodes at the same time. Time slicing never changes a slot's result.
 """
 
 from __future__ import annotations
@@ -11,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 STEP_MAX = 32
-"""At most so much is done between two looks at the clock: less behind what took long."""
+"""The most units of work between two checks of the clock."""
 
 
 def never() -> bool:
@@ -19,23 +17,23 @@ def never() -> bool:
 
 
 class Pace:
-    """The steps of one Applier's slots: the first one is short, and each twice as long while there is time."""
+    """An adaptive step size. It doubles while time remains, and drops to 1 when a time slice runs out."""
 
     __slots__ = ("_step", "is_time_over", "left", "step_max")
 
     def __init__(self) -> None:
         self.is_time_over: Callable[[], bool] = never
-        """Of whoever runs the slot."""
+        """The caller's check for the end of its time slice."""
         self.step_max = STEP_MAX
         self._step = self.left = 1
-        """Less than nothing where a submission's first command came with it."""
+        """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 
     def begin_slot(self) -> None:
-        """However long the last step of the one before was."""
+        """Start a slot with a full step, however much of the previous step was used."""
         self.left = self._step
 
     def must_rest(self) -> bool:
-        """Whether others have their turn before anything more is done; afterwards something is ``left``."""
+        """Return whether to yield to the event loop now. Afterwards ``left`` is always positive."""
         if self.left > 0:
             return False
         is_over = self.is_time_over()

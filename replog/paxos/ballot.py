@@ -1,10 +1,10 @@
-"""Names for the things that are counted: nodes, slots, ballots.
+"""The basic identifiers: node ids, slots and ballots.
 
-A ballot is (round, node): rounds order ballots, the node makes two proposers' ballots differ
-(Lamport, "Paxos Made Simple", section 2.2: "different proposers choose their numbers from disjoint sets").
-The upper bits of a round are its *era*, which membership the ballot is of (M3); in the first era they are zero.
+A ballot is a pair (round, node). The round orders ballots, and the node keeps two proposers' ballots distinct (Lamport,
+"Paxos Made Simple", section 2.2: "different proposers choose their numbers from disjoint sets"). The upper bits of the
+round are the *era*, or configuration epoch: the membership that the ballot belongs to (M3). The first era is zero.
 
-Each type says which numbers the log's records can hold; whoever decodes bytes from outside refuses the others.
+Each type declares the range that a log record can store, and decoders reject values outside that range.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple, NewType
 from msgspec import Meta
 
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-"""Whatever is counted up: there is always a next one, and it fits the 8 bytes that every record has for it."""
+"""A counter. It fits in a record's 8 bytes even after it is incremented."""
 
 NODE_MAX = 2**32 - 1
 
-if TYPE_CHECKING:  # which sees an int; some checkers see nothing at all behind ``Annotated``
+if TYPE_CHECKING:  # some type checkers cannot see the int inside ``Annotated``
     NodeId = NewType("NodeId", int)
-    """A member of the cluster, from 1. Its name in text is ``n1``."""
+    """A node's id, starting at 1. Node 1 is written ``n1``."""
     Slot = NewType("Slot", int)
-    """A place in the log, from 1. Slot 0 is "before the log": ``chosen_through == 0`` means nothing is chosen."""
+    """A position in the log, starting at 1. ``chosen_through == 0`` means that nothing is chosen yet."""
 else:
     NodeId = NewType("NodeId", Annotated[int, Meta(ge=0, le=NODE_MAX)])
     Slot = NewType("Slot", Count)
@@ -31,11 +31,11 @@ BEFORE_LOG = Slot(0)
 
 
 ERA_ROUNDS = 2**40
-"""Rounds in one era."""
+"""The number of ballot rounds that are reserved for each era (membership version)."""
 
 
 class Ballot(NamedTuple):
-    """A proposer's number; compares by round, then by node."""
+    """A Paxos proposal number, like a Raft term. Ballots compare by round, then by node."""
 
     round: Count
     node: NodeId
@@ -45,46 +45,48 @@ class Ballot(NamedTuple):
 
     @property
     def era(self) -> int:
-        """Which membership it belongs to: the version less one (M3)."""
+        """The configuration epoch of this ballot: its membership's version minus one (M3)."""
         return self.round // ERA_ROUNDS
 
     def next_for(self, node: NodeId) -> Ballot:
-        """A ballot of ``node`` above this one, and above every other of this round, in the same era."""
+        """Return ``node``'s ballot in the next round of the same era."""
         following = Ballot(self.round + 1, node)
-        assert following.era == self.era, following  # M3: no cluster begins 2**40 ballots under one membership
+        assert following.era == self.era, following  # M3: no cluster starts 2**40 ballots under one membership
         return following
 
 
 BALLOT_ZERO = Ballot(0, NodeId(0))
-"""Below every proposer's ballot: promised by nobody, led by nobody."""
+"""A ballot below all real ones. It means that there is no promise or no leader."""
 
 
 def floor_of_era(era: int) -> Ballot:
-    """Below every ballot of the era, above every one of those before it: whoever has released its Membership has
-    promised this (M3)."""
+    """Return a ballot below all ballots of ``era`` and above those of all earlier eras.
+
+    A node implicitly promises this ballot when it adopts the era's membership (M3).
+    """
     return Ballot(era * ERA_ROUNDS, NodeId(0))
 
 
 def parse_ballot(text: str) -> Ballot:
-    """Read what ``str`` makes of a ballot. Raises ``ValueError`` if it is none."""
+    """Parse the output of ``str(ballot)``. Raise ``ValueError`` for any other text."""
     version, slash, number = text.rpartition("/")
     round_, _, node = number.partition(".n")
     digits = (version.removeprefix("v") if slash else "1", round_, node)
     is_whole = all(one.isascii() and one.isdigit() and len(one) < 20 for one in digits)
     if not is_whole or version.startswith("v") != bool(slash):
-        raise ValueError(f"{text!r} is no ballot, like 17.n1 or v3/17.n1")
+        raise ValueError(f"{text!r} is not a ballot; write it like 17.n1 or v3/17.n1")
     return Ballot((int(digits[0]) - 1) * ERA_ROUNDS + int(round_), NodeId(int(node)))
 
 
 def node_name(node: NodeId) -> str:
-    """How a person reads and writes a node: ``n3``."""
+    """Format a node id for display, such as ``n3``."""
     return f"n{node}"
 
 
 def parse_node(text: str) -> NodeId:
-    """Read ``n3``, or ``3``. Raises ``ValueError`` if it is no node's name."""
+    """Parse a node name such as ``n3`` or ``3``. Raise ``ValueError`` for any other text."""
     digits = text.strip().removeprefix("n")
     is_number = digits.isascii() and digits.isdigit() and len(digits) <= len(str(NODE_MAX))
-    if not is_number or not 0 < int(digits) < NODE_MAX:  # there is always a next one
+    if not is_number or not 0 < int(digits) < NODE_MAX:  # leave room for the next unused id
         raise ValueError(f"{text!r:.100} is no node; write n1, n2, ...")
     return NodeId(int(digits))

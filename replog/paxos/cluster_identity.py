@@ -1,10 +1,10 @@
-"""Which cluster a node is of, beside the id: two that were given one name have the same.
+"""Distinguishes two clusters that have the same name, and therefore the same cluster id.
 
-One is begun anew under its old name, and a directory of the life before comes back; or a cluster is founded twice. Who
-is of another one has another log, and must not be taken for a member that is ahead: what it knows chosen would take the
-place of what was acknowledged here (P6, P8).
+This happens when a cluster is recreated under its old name and an old data directory reappears, or when a cluster is
+initialised twice. A node of the other cluster has a different log. If it were taken for a member that is ahead, its
+chosen slots would replace writes that this cluster has acknowledged (P6, P8).
 
-Never: take what is not known for a difference.
+A value that is unknown on either side never counts as a mismatch.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ from .messages import Name
 
 
 class Lineage(msgspec.Struct, array_like=True, frozen=True):
-    """As far as a node knows.
+    """The origin of a node's cluster, as far as the node knows it.
 
-    Parameters
-    ----------
-    genesis: with which batch its cluster began (``values.genesis_of``); empty: none was applied there, or a release
-        before did not remember it.
-    founders: the first voters, as long as there has been no change of members that the node knows of; then empty.
+    Attributes:
+        genesis: The hash of the cluster's first batch (``values.genesis_of``). Empty if the node has applied no batch,
+            or if an older release did not record the hash.
+        founders: The initial voters. Empty once the node knows of a membership change.
     """
 
     genesis: Name = b""
@@ -33,11 +32,11 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
 
     @classmethod
     def of(cls, genesis: bytes, membership: Membership) -> Lineage:
-        """That of a node which follows these members."""
+        """Return the lineage of a node with this genesis and current membership."""
         return cls(genesis, tuple(sorted(membership.voters)) if membership.version == 1 else ())
 
     def refusal_of(self, node: NodeId, peer: NodeId, theirs: Lineage) -> str:
-        """Empty, or why ``node``, which has this, must not hear ``peer``."""
+        """Return why ``node``, which has this lineage, must reject ``peer``; empty if the lineages are compatible."""
         if self.founders and theirs.founders and self.founders != theirs.founders:
             return (
                 f"{node_name(peer)} was founded {_with(peer, theirs.founders)}, and {node_name(node)} "
@@ -62,4 +61,4 @@ def _with(node: NodeId, founders: tuple[NodeId, ...]) -> str:
 
 
 UNKNOWN = Lineage()
-"""Of whom nothing was said."""
+"""The lineage of a peer that reported none."""

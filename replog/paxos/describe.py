@@ -1,4 +1,4 @@
-"""One readable line for every message and effect: traces, scenarios and debug logs all speak it."""
+"""Formats each message and effect as one line, for traces, scenario tests and debug logs. Replay compares these."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .messages import (
 
 
 def describe_message(sender: NodeId, target: NodeId, message: Message) -> str:
-    """``n1 -> n2 Accept 3.n1 slot 7 (41 bytes), chosen through 6``."""
+    """Format a message, such as ``n1 -> n2 Accept 3.n1 slot 7 (41 bytes), chosen through 6``."""
     return f"{node_name(sender)} -> {node_name(target)} {type(message).__name__} {_body(message)}".rstrip()
 
 
@@ -94,7 +94,7 @@ def _slots(records: tuple[AcceptedSlot, ...]) -> str:
 
 
 def describe_write(node: NodeId, write: LogWrite) -> str:
-    """``n1 writes promise 3.n1, slots 7@3.n1, chosen through 6``."""
+    """Format a log write, such as ``n1 writes promise 3.n1, slots 7@3.n1, chosen through 6``."""
     parts = [] if write.promise is None else [f"promise {write.promise}"]
     parts += [f"slots {_slots(write.slots)}"] if write.slots else []
     parts += [] if write.chosen_through is None else [f"chosen through {write.chosen_through}"]
@@ -103,6 +103,6 @@ def describe_write(node: NodeId, write: LogWrite) -> str:
 
 
 def describe_notice(node: NodeId, notice: Notice) -> str:
-    """``n1 became_leader ballot=3.n1 chosen_through=6``."""
+    """Format a notice, such as ``n1 became_leader ballot=3.n1 chosen_through=6``."""
     facts = " ".join(f"{key}={value}" for key, value in notice.facts.items())
     return f"{node_name(node)} {notice.kind.value} {facts}".rstrip()

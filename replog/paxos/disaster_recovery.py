@@ -1,15 +1,15 @@
-"""What is left of a log when a quorum of its voters is lost for ever: slots that are surely chosen, and that may be.
+"""Decides which slots can be recovered from the surviving logs after voters are permanently lost.
 
-Those that are left are asked what a new leader would ask them, and what follows is decided by the same code
-(``promises``). But they are no quorum, so the answer says less. Where the lost ones were fewer than a quorum, somebody
-who is left took part in everything that was chosen, and nothing is lost (P4). Else a quorum may have been among the
-lost ones alone: what they chose in a slot of which nothing is left is lost, and what is left of a slot may be an older
-value than the one they chose. So nobody can go on as if nothing had happened (docs/PROTOCOL.md, "A lost quorum").
+The surviving logs are evaluated like the promises of phase 1, by the same code (``replication.promises``), but they may
+not be a quorum. If the lost voters were fewer than a quorum, a survivor took part in every decision and nothing is lost
+(P4). Otherwise the lost voters may have chosen values on their own: a slot that no survivor has is lost, and a
+surviving value may be older than the chosen one. The cluster then cannot simply continue (docs/PROTOCOL.md, "A lost
+quorum").
 
-A change of members among the open slots may have been chosen, too. Then its voters have gone on behind it, and nobody
-who is left was among them: what holds for the old voters has to hold for them as well.
+A membership change in an open slot may have been chosen too, and its voters may have continued without any survivor.
+The same test therefore applies to the new voters.
 
-Never: call anything chosen that only may be.
+A slot that only may have been chosen is never reported as chosen.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from .values import decode_membership
 
 @attrs.frozen(kw_only=True)
 class SurvivingLog:
-    """What one directory says.
+    """A summary of the log in one surviving data directory.
 
-    Parameters
-    ----------
-    is_trusted: its node could still vote; of one that can't, everything counts but its silence (P9).
-    chosen_through: it knows every slot up to here chosen.
-    accepted: what it accepted above that.
-    compacted_through: its log begins behind this slot.
-    installed_through: where its state stood when it came from another node, if it did.
+    Attributes:
+        is_trusted: Whether the node could still vote. An untrusted node's records count, but a missing record proves
+            nothing (P9).
+        chosen_through: The node knows all slots up to here to be chosen.
+        accepted: The values that the node accepted above ``chosen_through``.
+        compacted_through: The log starts after this slot.
+        installed_through: The slot of the last snapshot installed from a peer, if any.
     """
 
     node: NodeId
@@ -46,24 +46,23 @@ class SurvivingLog:
     installed_through: Slot = BEFORE_LOG
 
     def can_teach(self, witness: SurvivingLog) -> bool:
-        """Whether a witness goes on from this log: it lacks nothing below it, or need not have that (W2)."""
+        """Return whether ``witness`` can catch up from this log: it has the compacted slots or may skip them (W2)."""
         floor = self.compacted_through
         return floor <= witness.chosen_through or floor > self.installed_through
 
 
 @attrs.frozen(kw_only=True)
 class Judgement:
-    """What can be had back.
+    """The part of the log that can be recovered.
 
-    Parameters
-    ----------
-    memberships: whose voters may have chosen what was chosen last: the newest that is known chosen, and behind it a
-        change that may have been.
-    chosen_through: slots up to here are surely chosen.
-    open_slots: what stands above them, slot after slot without a gap. Each may have been chosen so; None: nothing was
-        chosen there, and a no-op takes the place.
-    is_complete: nothing that was chosen is lost; else something may be, in any slot above ``chosen_through``.
-    left_out: slots above of which something is left, behind one that is lost: without that they make no sense.
+    Attributes:
+        memberships: The memberships that may have chosen the last slots: the newest one known to be chosen, followed by
+            a change that may have been chosen.
+        chosen_through: Slots up to here are certainly chosen.
+        open_slots: The values of the following slots, without gaps. Each may have been chosen. None means that nothing
+            was chosen in that slot, which gets a no-op.
+        is_complete: Whether no chosen value is lost. If False, any slot above ``chosen_through`` may have lost one.
+        left_out: Slots that have a surviving value but are dropped because they follow a lost slot.
     """
 
     memberships: tuple[Membership, ...]
@@ -74,22 +73,22 @@ class Judgement:
 
     @property
     def through(self) -> Slot:
-        """The last slot that can be had back."""
+        """The last slot that can be recovered."""
         return Slot(self.chosen_through + len(self.open_slots))
 
 
 def has_quorum(memberships: Collection[Membership], remains: Collection[SurvivingLog]) -> bool:
-    """Whether those that are left can go on by themselves, whichever of ``memberships`` was chosen last."""
+    """Return whether the survivors are a quorum in each of ``memberships``, and so need no disaster recovery."""
     return all(membership.is_quorum(_trusted(remains) - stranded(membership, remains)) for membership in memberships)
 
 
 def judge(membership: Membership, remains: Collection[SurvivingLog], *, saved_through: Slot = BEFORE_LOG) -> Judgement:
-    """What can be had back from what is left of a log.
+    """Work out which slots can be recovered from the surviving logs.
 
-    Parameters
-    ----------
-    membership: the newest that anybody knows chosen.
-    saved_through: a backup has what was chosen up to here.
+    Args:
+        membership: The newest membership that any survivor knows to be chosen.
+        remains: The surviving logs.
+        saved_through: The last slot that a backup covers.
     """
     chosen_through = max([saved_through, *(one.chosen_through for one in remains)])
     promises = Promises()
@@ -113,7 +112,7 @@ def judge(membership: Membership, remains: Collection[SurvivingLog], *, saved_th
 
 
 def stranded(membership: Membership, remains: Collection[SurvivingLog]) -> set[NodeId]:
-    """Witnesses that lack slots which are in no log any more: a state has them, and helps no witness."""
+    """Return the witnesses that cannot catch up, because the slots they need survive only in snapshots."""
     states = [one for one in remains if one.is_trusted and one.node in membership.states]
     witnesses = [one for one in remains if one.node in membership.witnesses]
     return {one.node for one in witnesses if states and not any(state.can_teach(one) for state in states)}

@@ -1,7 +1,7 @@
-"""What a replica wants done. The fields' comments are the ordering contract between core and driver.
+"""The output of the core: the work that a replica requires of its driver, and the order in which to do it.
 
-The shape is etcd's ``Ready`` cut down to one value: the driver hands in events, takes one ``Effects``, does
-what it says, and reports back through ``on_written`` and the other ``on_...`` doors.
+``Effects`` is modelled on ``Ready`` in etcd's raft. The driver delivers events, takes one ``Effects``, performs it, and
+reports completion through ``Replica.on_written`` and the other ``on_...`` methods.
 """
 
 from __future__ import annotations
@@ -17,16 +17,15 @@ from .messages import AcceptedSlot, Outbound
 
 
 class LogWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One transaction of the log store: everything in it becomes durable together, or nothing does.
+    """One atomic transaction of the log store.
 
-    The journal stores it as it is: a new field goes to the end and has a default.
+    The write-ahead journal stores this struct as it is, so a new field must come last and have a default.
 
-    Parameters
-    ----------
-    promise: the promise to remember, or None if it has not changed.
-    slots: acceptances to store, ascending by slot within one ballot; a later one replaces an earlier one.
-    chosen_through: how far the log is known chosen, or None. A hint: losing it costs a question to the peers.
-    membership: one that is newly known chosen, or None; the newest is what the next start begins with.
+    Attributes:
+        promise: The new promise, or None if it has not changed.
+        slots: Accepted values to store, ascending by slot within a ballot. A later record replaces an earlier one.
+        chosen_through: The new commit position, or None. It is only a hint: peers can supply it again.
+        membership: A newly chosen membership, or None. The node restarts with the newest one.
     """
 
     promise: Ballot | None
@@ -36,10 +35,9 @@ class LogWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class ReadSlots(msgspec.Struct, frozen=True, gc=False):
-    """Read chosen slots from the log for ``target`` and answer ``Replica.on_slots_read``.
+    """A request to read chosen slots from the log for peer ``target``. The driver then calls ``Replica.on_slots_read``.
 
-    The driver may return fewer than asked (but at least one, whatever its size); it stops at
-    ``bytes_max`` and ``slots_max``.
+    The driver stops at ``slots_max`` or ``bytes_max``, but returns at least one slot, whatever its size.
     """
 
     target: NodeId
@@ -50,8 +48,10 @@ class ReadSlots(msgspec.Struct, frozen=True, gc=False):
 
 
 class SendChunk(msgspec.Struct, frozen=True, gc=False):
-    """Read what ``snapshot`` has at ``position`` and send it to ``target`` as a SnapshotChunk; ``is_witness``: as in
-    ``FetchSnapshot``."""
+    """A request to read ``snapshot`` at byte ``position`` and send it to ``target`` as a ``SnapshotChunk``.
+
+    ``is_witness`` is copied from the peer's ``FetchSnapshot``.
+    """
 
     target: NodeId
     snapshot: bytes
@@ -60,11 +60,11 @@ class SendChunk(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReceivedChunk(msgspec.Struct, frozen=True, gc=False):
-    """Keep one chunk of a snapshot that is being received; answer ``Replica.on_chunk_stored``.
+    """A request to store one chunk of an incoming snapshot. The driver then calls ``Replica.on_chunk_stored``.
 
-    A chunk at position 0 begins a new one. After the last one the driver installs the state: the snapshot becomes the
-    state, durably, then everything up to its slot leaves the log, durably, and then it answers
-    ``Replica.on_state_installed`` (docs/STATE.md, "Installing"); or ``on_state_skipped`` if it has applied as much.
+    A chunk at position 0 starts a new snapshot. After the last chunk, the driver durably replaces the state, durably
+    compacts the log up to the snapshot's slot, and calls ``Replica.on_state_installed`` (docs/STATE.md, "Installing").
+    If it has already applied that slot, it calls ``on_state_skipped`` instead.
     """
 
     snapshot: bytes
@@ -75,7 +75,7 @@ class ReceivedChunk(msgspec.Struct, frozen=True, gc=False):
 
 
 class Refusal(enum.Enum):
-    """Why a submission or read was not taken; in each case it will definitely not be done."""
+    """Why a submission or read was refused. A refused request is definitely not executed."""
 
     NOT_LEADER = "not_leader"
     OVERLOADED = "overloaded"
@@ -84,14 +84,14 @@ class Refusal(enum.Enum):
 
 
 class NoHandOver(msgspec.Struct, frozen=True, gc=False):
-    """Why leadership is not handed over; ``may_pass``: the next heartbeats may change that."""
+    """Why a leadership transfer was refused. ``may_pass`` means that a retry may succeed after a few heartbeats."""
 
     reason: str
     may_pass: bool = False
 
 
 class NoChangeCode(enum.Enum):
-    """Why the members are not changed, for a program; each has its sentence and its next step (M10)."""
+    """Machine-readable reasons for refusing a membership change (M10)."""
 
     NOT_LEADER = "not_leader"
     IMPOSSIBLE = "impossible"
@@ -113,7 +113,7 @@ class NoChangeCode(enum.Enum):
 
 
 class NoChange(msgspec.Struct, frozen=True):
-    """Why the members are not changed; ``may_pass``: the next heartbeats or the end of another change may alter it."""
+    """Why a membership change was refused. ``may_pass`` means that the cause is transient and a retry may succeed."""
 
     code: NoChangeCode
     reason: str
@@ -121,7 +121,7 @@ class NoChange(msgspec.Struct, frozen=True):
 
 
 class NoticeKind(enum.Enum):
-    """Things a person or the driver wants to know; none of them is needed for safety."""
+    """Events that the core reports to the driver and the event log. Safety does not depend on any of them."""
 
     BECAME_CANDIDATE = "became_candidate"
     BECAME_LEADER = "became_leader"
@@ -140,13 +140,13 @@ class NoticeKind(enum.Enum):
     LOG_TIME_AHEAD = "log_time_ahead"
     MEMBERSHIP_CHANGED = "membership_changed"
     REMOVED = "removed"
-    """This node is no member any more, and need not answer any longer (M7): it may end."""
+    """This node was removed, and the cluster no longer needs it (M7). It may exit."""
     PEER_SILENT = "peer_silent"
-    """For so many whole rounds neither a heartbeat nor an answer has come; told after each of them."""
+    """A peer has sent no heartbeat or reply for ``rounds`` full heartbeat rounds. Repeated after every round."""
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """Something that happened, with its facts as keys, ready for a structured log."""
+    """An event of the core, with its fields for a structured log."""
 
     kind: NoticeKind
     facts: dict[str, Any]
@@ -160,35 +160,36 @@ class ReadReady(msgspec.Struct, frozen=True, gc=False):
 
 
 class Effects(msgspec.Struct):
-    """Everything one turn asks of the driver.
+    """All work that the driver must do after one turn (event-loop iteration), with these ordering rules:
 
-    Order: ``send`` may leave at once, also before and beside the write. ``write`` is one synchronous
-    transaction; writes of successive turns are made in order, and several may be joined into one. Only when it is
-    durable may ``send_after_write`` leave and ``on_written(ticket)`` be called, in ticket order. ``release``
-    is already durable here and chosen: it may be applied at once, in order.
+    - ``send`` may be sent immediately, before or during the write.
+    - ``write`` is one transaction with an fsync. Writes are made in order, and several may share a group commit.
+    - Only after the write is durable may the driver send ``send_after_write`` and call ``on_written(ticket)``, in
+      ticket order.
+    - ``release`` is already chosen and durable here, and may be applied immediately, in order.
     """
 
     ticket: int
-    """Names this turn's write; 0 if there is none."""
+    """The sequence number of ``write``, or 0 if there is no write."""
     send: list[Outbound]
-    """Promises nothing: may leave before the write."""
+    """Messages that do not depend on the write and may be sent before it."""
     write: LogWrite | None
-    """P1: must be durable before anything below it is said."""
+    """The log write. It must be durable before ``send_after_write`` is sent (P1)."""
     send_after_write: list[Outbound]
-    """Rests on ``write`` (P1). Empty if ``write`` is None."""
+    """Messages to send once ``write`` is durable (P1). Empty if ``write`` is None."""
     release: list[AcceptedSlot]
-    """Chosen, durable in this node's log, ascending without gaps (P7): apply in this order."""
+    """Slots to apply, in this order. They are chosen, durable in this node's log, and consecutive (P7)."""
     reads: list[ReadReady]
     """Linearizable reads whose confirmation round has succeeded."""
     reads_refused: list[int]
-    """Reads this node can not answer any more: it stopped leading."""
+    """The ids of reads that this node cannot answer because it is no longer the leader."""
     slot_reads: list[ReadSlots]
     """Slots to read from the log for a peer that is behind."""
     chunks_to_send: list[SendChunk]
-    """Pieces of the state to send to a peer that is below the floor."""
+    """Snapshot chunks to send to peers that need slots which this node has compacted."""
     chunks_received: list[ReceivedChunk]
-    """Pieces of a state to keep; the node is below every peer's floor."""
+    """Snapshot chunks to store. This node is fetching a snapshot because no peer's log has the slots it needs."""
     notices: list[Notice]
-    """What happened, for logs and status."""
+    """Events for the log and for status reports."""
     deadline_s: float
-    """Call ``tick`` not later than this (same clock as ``tick``'s ``now_s``)."""
+    """The latest time for the next call of ``tick``, on the same clock as its ``now_s``."""

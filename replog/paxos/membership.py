@@ -1,7 +1,7 @@
-"""Who votes. Every quorum question in the project is asked here and nowhere else.
+"""The cluster's membership, and the definition of a quorum.
 
-Rule protected: two quorums of one membership share a voter (P5 rests on it), so a quorum is a strict
-majority of the *voters*, never of the nodes that happened to answer.
+Any two quorums of one membership must share a voter (P5 depends on this). A quorum is therefore a strict majority of
+all voters, not of the nodes that happen to respond.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ import msgspec
 from .ballot import NodeId
 
 ADDRESS_CHARACTERS_MAX = 320
-"""A name of 253 characters with its brackets and its port fits, with room to spare."""
+"""Enough for a 253-character DNS name with brackets and a port."""
 INCARNATION_BYTES_MAX = 16
 
 
 class Member(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What the log says of one member beside its vote.
+    """A member's address and identity, as recorded in the log.
 
-    Parameters
-    ----------
-    node: whom.
-    address: where the others and clients reach it, ``host:port``; empty: each node's configuration says it.
-    incarnation: of its data directory; empty: whichever was met first (P9). Once told it never changes: another
-        directory joins under another id (M7).
-    is_witness: it keeps the log and no state, so it votes and never leads. It joins as one and stays one.
+    Attributes:
+        node: The member's id.
+        address: The ``host:port`` for peers and clients. If empty, each node takes it from its configuration.
+        incarnation: The id of the member's data directory. If empty, peers trust the first one they see (P9). It never
+            changes once set: a new directory must join under a new node id (M7).
+        is_witness: Whether the member stores the log but no state, so that it votes but never leads. This is fixed when
+            it joins.
     """
 
     node: NodeId
@@ -37,15 +37,14 @@ class Member(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """A versioned set of voters and non-voting learners; it is itself a value in the log.
+    """A versioned set of voters and non-voting learners. It is stored as a value in the log.
 
-    Parameters
-    ----------
-    version: counts changes, from 1: one is effective only in the place of the version before it (``follows``).
-    voters: node ids that promise and accept, ascending.
-    learners: node ids that learn and apply without a vote, ascending.
-    next_node: the lowest id that was never used; 0 before the first change, when it is the one above all members.
-    described: members of whom anything but their vote is known, ascending.
+    Attributes:
+        version: Starts at 1. A membership takes effect only if it directly follows the current version.
+        voters: The nodes that promise and accept, ascending.
+        learners: The nodes that learn and apply slots without voting, ascending.
+        next_node: The lowest id that was never used. It is 0 before the first change, meaning the highest id plus 1.
+        described: The members that have an address, an incarnation or the witness flag, ascending.
     """
 
     version: int
@@ -56,17 +55,17 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
     def __post_init__(self) -> None:
         if self.version < 1:
-            raise ValueError(f"membership version {self.version} is below 1")
+            raise ValueError(f"membership version must be at least 1, not {self.version}")
         if not self.voters:
             raise ValueError("a membership needs at least one voter")
         if list(self.voters) != sorted(set(self.voters)) or list(self.learners) != sorted(set(self.learners)):
             raise ValueError(f"members must be ascending and distinct: {self.voters} / {self.learners}")
         if set(self.voters) & set(self.learners):
-            raise ValueError("a node is either a voter or a learner")
+            raise ValueError("a node must not be both a voter and a learner")
         if not self.states:
             raise ValueError("a membership needs a voter that keeps the state")
         if self.next_node and self.next_node <= max(self.members):
-            raise ValueError(f"n{self.next_node} was never used, and n{max(self.members)} is a member")
+            raise ValueError(f"next_node (n{self.next_node}) must be above the highest member (n{max(self.members)})")
         self._check_described()
 
     def _check_described(self) -> None:
@@ -81,35 +80,34 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
     @property
     def witnesses(self) -> tuple[NodeId, ...]:
-        """Members that keep the log and no state, ascending."""
+        """The members that store the log but no state, ascending."""
         return tuple(member.node for member in self.described if member.is_witness)
 
     @property
     def states(self) -> tuple[NodeId, ...]:
-        """Voters that keep the state, ascending: one of them leads."""
+        """The voters that store the state, ascending. Only these can lead."""
         witnesses = self.witnesses
         return tuple(voter for voter in self.voters if voter not in witnesses) if witnesses else self.voters
 
     @property
     def quorum_count(self) -> int:
-        """How many voters make a quorum."""
+        """The number of voters in a quorum."""
         return len(self.voters) // 2 + 1
 
     @property
     def era(self) -> int:
-        """The era of the ballots that this membership counts (M3)."""
+        """The configuration epoch of this membership's ballots: its version minus one (M3)."""
         return self.version - 1
 
     @property
     def unused_from(self) -> NodeId:
-        """Ids from here on were never used: whoever loses its disk comes back under one of them (M8, P9)."""
+        """The lowest node id that was never used. A node that loses its disk rejoins under an unused id (M8, P9)."""
         return self.next_node or NodeId(max(self.members) + 1)
 
     def follows(self, other: Membership) -> bool:
-        """Compare-and-set, decided by the order of the log: whether this one, released under ``other``, is effective.
+        """Return whether this membership takes effect when it is chosen while ``other`` is current (compare-and-set).
 
-        One of the same version is a barrier, or came second; any other was meant for another time. Neither has an
-        effect.
+        Only the next version does. The same version is a leader's barrier or a change that lost a race.
         """
         return self.version == other.version + 1
 
@@ -119,24 +117,24 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         return tuple(sorted(self.voters + self.learners)) if self.learners else self.voters
 
     def removed(self, count_max: int) -> tuple[NodeId, ...]:
-        """The newest ids that are used up and no member's, ascending."""
+        """Return up to ``count_max`` of the highest ids that were used but are not members, ascending."""
         members = self.members
         found = (NodeId(node) for node in range(self.unused_from - 1, 0, -1) if node not in members)
         return tuple(sorted(islice(found, count_max)))
 
     def was_removed(self, node: NodeId) -> bool:
-        """Whether its id is used up and no member's."""
+        """Return whether ``node`` is an id that was used but is not a member."""
         return node < self.unused_from and node not in self.members
 
     def described_as(self, node: NodeId) -> Member:
-        """What the log says of a member; nothing, where it says nothing."""
+        """Return the record of ``node``, or an empty record if the log has none."""
         return next((member for member in self.described if member.node == node), Member(node))
 
     def is_voter(self, node: NodeId) -> bool:
         return node in self.voters
 
     def is_quorum(self, nodes: Collection[NodeId]) -> bool:
-        """Whether ``nodes`` contain a strict majority of the voters; learners and strangers do not count."""
+        """Return whether ``nodes`` include a strict majority of the voters. Learners and non-members do not count."""
         missing = self.quorum_count
         for voter in self.voters:
             if voter in nodes:
@@ -145,11 +143,11 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
 
 def merge_member_info(
-    current: Iterable[Member], told: Iterable[Member], members: Collection[NodeId]
+    current: Iterable[Member], updates: Iterable[Member], members: Collection[NodeId]
 ) -> tuple[Member, ...]:
-    """What is known of ``members`` once ``told`` is: what is told anew stands in the place of what was known."""
+    """Return the records of ``members``, with the non-empty fields of ``updates`` overriding those of ``current``."""
     found = {member.node: member for member in current}
-    for member in told:
+    for member in updates:
         known = found.get(member.node, member)
         found[member.node] = Member(
             member.node,
@@ -161,5 +159,5 @@ def merge_member_info(
 
 
 def newest(known: Membership, other: Membership | None) -> Membership:
-    """Which of two that are known chosen is in force."""
+    """Return the newer of two chosen memberships."""
     return known if other is None or other.version <= known.version else other

@@ -1,10 +1,8 @@
-"""Everything one node says to another, and the record of an acceptance.
+"""The messages that nodes exchange, and the record of an accepted value.
 
-A message is a frozen value; who sent it is known from the link. The cluster id travels in the link's hello
-and in every frame (P9), not here. Trailing fields with defaults may be added: old readers ignore them,
-new readers fill them in.
-
-Pieces: what is more than one message may hold, in several.
+Messages are immutable and do not name their sender, which the connection identifies. The cluster id is in the handshake
+and in every frame (P9). A new field must come last and have a default: old releases ignore it, and new releases fill it
+in.
 """
 
 from __future__ import annotations
@@ -18,15 +16,15 @@ from .ballot import BALLOT_ZERO, Ballot, Count, NodeId, Slot
 
 Crc = Annotated[int, msgspec.Meta(ge=0, le=2**32 - 1)]
 Name = Annotated[bytes, msgspec.Meta(max_length=64)]
-"""What is compared and stored but never looked into: a digest, the name of a snapshot."""
+"""A short opaque identifier, such as a digest or a snapshot's name."""
 Value = Annotated[bytes, msgspec.Meta(min_length=2)]
-"""An encoded ``values.SlotValue``, opaque on its way; the shortest is a no-op."""
+"""An encoded ``values.SlotValue``. The shortest one is the no-op."""
 
 
 class AcceptedSlot(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One acceptance, as it is stored, reported in a Promise and taught in a Learn.
+    """An accepted value, as it is stored in the log and sent in a Promise or a Learn.
 
-    ``crc`` is the crc32c of ``value``, made by the leader that first proposed it.
+    ``crc`` is the crc32c of ``value``, computed by the leader that first proposed it.
     """
 
     slot: Slot
@@ -36,12 +34,13 @@ class AcceptedSlot(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Heartbeat(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """Asks a peer for a HeartbeatReply; from a leader it also says how far the log is chosen (P6).
+    """Requests a ``HeartbeatReply``. A leader's heartbeat also carries its commit position (P6).
 
-    ``ballot`` is the ballot the sender leads at, or zero. ``follows`` is the one that it votes at and whose proposer it
-    hears: a leader whose questions wait behind its own values on a slow link knows by that who follows it. A leader
-    names its own while a quorum follows it, a candidate while one is in the middle of its promises. Zero: none, or an
-    older release.
+    Attributes:
+        ballot: The ballot at which the sender leads, or zero.
+        follows: The ballot whose leader the sender hears and votes for. It lets a leader count its followers even if
+            its own heartbeats are delayed behind values. A leader names its own ballot while a quorum follows it, and a
+            candidate while a quorum's promises are arriving. Zero if there is none, or from an older release.
     """
 
     round: Count
@@ -51,22 +50,20 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """What a node says of itself in round ``round`` of the asker (Omni-Paxos, EuroSys 2023, section 5).
+    """A node's status, in reply to the heartbeat of round ``round`` (Omni-Paxos, EuroSys 2023, section 5).
 
-    Parameters
-    ----------
-    promise: the ballot the node follows.
-    is_leading: it leads at that ballot.
-    is_happy: it leads and reaches a quorum that follows it, or hears its leader say so.
-    is_voting: it may promise and accept (P9, P10).
-    accepted_through: the highest slot it accepted, whatever the ballot.
-    digest_slot, digest: the state machine's running digest at that slot, to compare (zero and empty: none).
-    is_full: it should not lead if another can: its disk takes no new commands or hangs, or it has applied nothing for
-        long.
-    is_led: it has heard the proposer of ``promise`` lead, in this round or the one before.
-    time_ms: its wall clock, milliseconds since the Unix epoch; 0 from a release that does not tell it (P11).
-    is_abstaining: it does not trust its memory, and would not vote if it had a vote (P9, M10).
-    is_slow: its disk is no better than that of a leader who waits for his.
+    Attributes:
+        promise: The ballot that the node follows.
+        is_leading: Whether the node leads at that ballot.
+        is_happy: Whether the node is, or follows, a leader that reaches a quorum.
+        is_voting: Whether the node may promise and accept (P9, P10).
+        accepted_through: The highest slot that the node has accepted, at any ballot.
+        digest_slot, digest: The state digest at that slot, for comparison. Zero and empty if there is none.
+        is_full: Whether the node is unfit to lead: its disk is full or stalled, or its state machine is stalled.
+        is_led: Whether the node heard from the leader of ``promise`` in this round or the previous one.
+        time_ms: The node's wall clock in Unix milliseconds; 0 from a release that does not send it (P11).
+        is_abstaining: Whether the node distrusts its own disk, and so would not vote even as a voter (P9, M10).
+        is_slow: Whether the node's disk is too slow for it to replace a leader with a stalled disk.
     """
 
     round: Count
@@ -88,18 +85,18 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """Phase 1a for every slot from ``from_slot`` on, the first one the candidate does not know chosen (P3)."""
+    """Phase 1a for all slots from ``from_slot``, the first one that the candidate does not know to be chosen (P3)."""
 
     ballot: Ballot
     from_slot: Slot
 
 
 class Promise(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """Phase 1b, piece ``piece`` (from 0) of ``piece_count``.
+    """Phase 1b. A large promise is split, and this is part number ``piece`` (from 0) of ``piece_count``.
 
-    It reports every acceptance above ``chosen_through``. The slots up to it are reported by that position
-    alone: they are chosen, and a candidate that lacks them learns them before it leads (P3, P4). ``time_ms`` is the
-    acceptor's wall clock, so that whoever leads knows the clocks of a quorum (P11).
+    It reports every accepted value above ``chosen_through``. Slots up to there are chosen, and a candidate that is
+    missing them catches up before it leads (P3, P4). ``time_ms`` is the acceptor's wall clock, so that a new leader
+    knows the clocks of a quorum (P11).
     """
 
     ballot: Ballot
@@ -112,14 +109,14 @@ class Promise(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
 
 class Nack(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """``ballot`` was refused: the sender has promised ``promise`` (P2)."""
+    """Rejects ``ballot``, because the sender has promised the higher ballot ``promise`` (P2)."""
 
     ballot: Ballot
     promise: Ballot
 
 
 class Accept(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Phase 2a for one slot; ``chosen_through`` is the leader's, for slots accepted at this ballot (P6)."""
+    """Phase 2a for one slot. ``chosen_through`` is the leader's commit position, valid for this ballot only (P6)."""
 
     ballot: Ballot
     slot: Slot
@@ -137,44 +134,44 @@ class Accepted(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
 
 
 class Confirm(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """Asks whether the sender of ``ballot`` still leads; ``round`` is never used twice at one ballot."""
+    """A leader's ReadIndex check that ``ballot`` is still current. ``round`` is unique within a ballot."""
 
     ballot: Ballot
     round: Count
 
 
 class Confirmed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
-    """The sender had promised nothing above ``ballot`` when it answered ``round``."""
+    """The reply to a ``Confirm``: the sender had promised no ballot above ``ballot`` when it replied."""
 
     ballot: Ballot
     round: Count
 
 
 class LearnRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
-    """Asks any peer for chosen slots ``from_slot..through``, in pieces of its own choosing."""
+    """Requests the chosen slots ``from_slot..through`` from any peer. The peer may return only the first few."""
 
     from_slot: Slot
     through: Slot
 
 
 class Learn(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
-    """Values known chosen, ascending, without gaps; needs no ballot (P8). ``chosen_through`` is the sender's."""
+    """Consecutive chosen values for catch-up, valid at any ballot (P8). ``chosen_through`` is the sender's position."""
 
     chosen_through: Slot
     slots: tuple[AcceptedSlot, ...]
 
 
 class BelowFloor(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """The slots asked for are compacted away here; the state can be fetched instead."""
+    """The reply to a ``LearnRequest`` for slots that the sender has compacted. The requester needs a snapshot."""
 
     compacted_through: Slot
     chosen_through: Slot
 
 
 class FetchSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13):
-    """Asks for what ``snapshot`` has at byte ``position``; an empty name: begin a new one.
+    """Requests the chunk of ``snapshot`` at byte ``position``. An empty name starts a new snapshot.
 
-    ``is_witness``: the asker keeps no state, as far as it knows. Whoever is asked may know it for a member no more.
+    ``is_witness`` says that the requester stores no state. The receiver may not know this if the requester was removed.
     """
 
     snapshot: Name
@@ -185,13 +182,12 @@ class FetchSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
     """A chunk of a consistent snapshot of the state.
 
-    Parameters
-    ----------
-    snapshot: its name; a sender that has dropped it answers with another snapshot from position 0.
-    applied_through: the slot the snapshot stands at.
-    position: byte offset of ``data``.
-    crc: crc32c of ``data``.
-    is_last: no chunk follows.
+    Attributes:
+        snapshot: The snapshot's name. A sender that has closed the requested snapshot sends another from position 0.
+        applied_through: The last slot that the snapshot includes.
+        position: The byte offset of ``data``.
+        crc: The crc32c of ``data``.
+        is_last: Whether this is the final chunk.
     """
 
     snapshot: Name
@@ -203,13 +199,13 @@ class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class TransferLeadership(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=15):
-    """The leader at ``ballot`` asks the receiver to take over at once."""
+    """The leader at ``ballot`` asks the receiver to take over immediately."""
 
     ballot: Ballot
 
 
 class Removed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
-    """The receiver is no member any more, and the members need no answer of it (M7, M9)."""
+    """Tells a removed node that the cluster no longer needs it, so that it may exit (M7, M9)."""
 
 
 Message = (
@@ -233,14 +229,14 @@ Message = (
 
 
 class Outbound(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A message and whom it is for."""
+    """A message and its recipient."""
 
     target: NodeId
     message: Message
 
 
 def split_by_size(records: Sequence[AcceptedSlot], *, slots_max: int, bytes_max: int) -> list[list[AcceptedSlot]]:
-    """Cut ``records`` into pieces within both limits; at least one piece, and at least one record a piece."""
+    """Split ``records`` into groups within both limits. An oversized record is alone; no records give one empty group."""
     pieces: list[list[AcceptedSlot]] = [[]]
     size = 0
     for record in records:

@@ -1,6 +1,4 @@
-"""Whether each value of an options class is of its field's kind; said with the field's name, before its range is looked
-at.
-"""
+"""Type checks for the fields of options classes. They run before the range checks and name the field in errors."""
 
 from __future__ import annotations
 
@@ -10,9 +8,9 @@ from typing import Any, Final
 import attrs
 
 OPTION_MAX: Final = 2**53
-"""Of a whole number: more than there will be of anything, and some of them together still fit where C counts."""
+"""The largest integer setting. Sums of several such values still fit in a 64-bit C integer."""
 SECONDS_MAX: Final = 1e9
-"""Of a time: thirty years, and less than any clock or queue of the system can wait."""
+"""The longest duration setting, about thirty years. It is below the timeout limit of every system call."""
 
 _KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
     "int": ((int,), "a whole number"),
@@ -21,15 +19,14 @@ _KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
     "str | None": ((str, type(None)), "text or None"),
     "int | None": ((int, type(None)), "a whole number or None"),
 }
-"""By the annotation, as the source has it: which types a value may have, and what that is called."""
+"""For each annotation, as written in the source: the accepted types, and their description in error messages."""
 
 
 def kinds_checked(_class: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Attribute[Any]]:
-    """The fields, each with a converter that raises ``TypeError``, or ``ValueError`` for a number that there can't be:
-    ``@attrs.frozen(field_transformer=kinds_checked)``.
+    """Add a type check to each field. Use it as ``@attrs.frozen(field_transformer=kinds_checked)``.
 
-    A converter and no validator, so that the bounds of a field stay what its validator is. A class with a field whose
-    kind is not known here is not made.
+    The check raises ``TypeError`` for a wrong type and ``ValueError`` for an excessive number. It is a converter, so
+    that a field's validator states only its bounds. Defining a field with an unsupported annotation fails.
     """
     return [field.evolve(converter=_check(field.name, str(field.type))) for field in fields]
 
@@ -40,7 +37,7 @@ def _check(name: str, annotation: str) -> Callable[[Any], Any]:
 
     def checked(value: Any) -> Any:
         if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
-            raise TypeError(f"{name} is {called}, not {value!r:.100}")
+            raise TypeError(f"{name} must be {called}, not {value!r:.100}")
         if isinstance(value, int) and value > OPTION_MAX:
             raise ValueError(f"{name} is above {OPTION_MAX:,}, the largest number that a setting may have.")
         if annotation == "float" and isinstance(value, int | float) and not abs(value) <= SECONDS_MAX:

@@ -1,4 +1,4 @@
-"""Every limit and delay of the core, in one place, with its unit in its name."""
+"""The limits and timeouts of the consensus core."""
 
 from __future__ import annotations
 
@@ -11,89 +11,90 @@ from attrs.validators import ge, gt
 from .option_validation import kinds_checked
 
 ACCEPT_AHEAD_MAX: Final = 16_384
-"""What peers may report of each other is bounded by far more than that."""
+"""The upper bound of ``accept_ahead_slots_max``, well below the limit on the slots that a peer may report."""
 
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class PaxosOptions:
-    """Limits and delays of one replica; the same on every member of a cluster.
+    """The limits and timeouts of a replica. They must be the same on every member of a cluster.
 
-    Raises
-    ------
-    ValueError: a limit is not positive, or two of them contradict each other.
+    Raises:
+        ValueError: A limit is not positive, or two limits contradict each other.
     """
 
     heartbeat_interval_s: float = attrs.field(default=0.1, validator=gt(0.0))
-    """How often a node asks its peers how they are. A round is one interval."""
+    """How often a node sends heartbeats to its peers. One interval is one round."""
     election_rounds: int = attrs.field(default=3, validator=ge(1))
-    """Rounds without a happy leader before a node takes over; a closed link needs none.
+    """Heartbeat rounds without a live leader before a node takes over; a closed connection skips this wait.
 
-    A round trip, waiting in queues and for turns included, must be shorter than all of these rounds but one."""
+    A round trip, including queueing delays, must take less than this number of rounds minus one.
+    """
     patience_max_s: float = attrs.field(default=0.06, validator=gt(0.0))
-    """Upper end of the random wait that keeps two candidates from duelling."""
+    """The longest random backoff that keeps two candidates from starting an election at the same time."""
     resend_interval_s: float = attrs.field(default=0.25, validator=gt(0.0))
-    """An unanswered Confirm or catch-up request is repeated after this; longer than a round trip.
+    """The time after which an unanswered read confirmation or catch-up request is resent; must exceed a round trip.
 
-    A Prepare or an Accept is, so long after the peer has shown by another answer that it must have come. One for a
-    chunk of a state is repeated less and less often, since that may take long."""
+    A Prepare or an Accept is resent this long after a later reply shows that the peer must have received it. Requests
+    for snapshot chunks back off exponentially from this value.
+    """
     disk_stall_s: float = attrs.field(default=1.0, validator=gt(0.0))
-    """A write older than this makes a leader hand over and a follower refrain from taking over."""
+    """A log write pending for this long makes a leader transfer leadership and keeps a follower from taking over."""
     clock_offset_max_s: float = attrs.field(default=5.0, validator=gt(0.0))
-    """A node whose clock is further from a quorum's says so and leads only if nobody else can."""
+    """A node whose clock is further than this from the quorum's logs a warning and leads only if no other can."""
     apply_stall_rounds: int = attrs.field(default=30, validator=ge(1))
-    """Heartbeat rounds in which nothing was applied though slots wait; then a leader hands over to whoever applies."""
+    """Heartbeat rounds without applying any waiting slot before a leader transfers leadership to a healthy node."""
 
     window_slots: int = attrs.field(default=64, validator=ge(1))
-    """Slots proposed and not yet chosen."""
+    """The most slots that may be proposed but not yet chosen."""
     window_bytes: int = attrs.field(default=16 * 2**20, validator=ge(1))
-    """Their values, together."""
+    """The most bytes that may be proposed but not yet chosen."""
     undurable_slots_max: int = attrs.field(default=1, validator=ge(1))
-    """New slots whose own write is under way: while one is written, the next batch grows by itself."""
+    """The most proposed slots that may wait for the leader's own fsync. The next batch grows in the meantime."""
     hold_s: float = attrs.field(default=0.001, validator=ge(0.0))
-    """A batch that is small beside the last ones waits this long for what is on its way; 0: none waits."""
+    """How long a batch that is smaller than recent ones waits for more submissions; 0 disables the wait."""
     batch_bytes_max: int = attrs.field(default=2**20, validator=ge(1))
-    """A batch is closed at this size; a submission larger than it is refused."""
+    """The most bytes in one batch. A larger submission is refused."""
     batch_submissions_max: int = attrs.field(default=4096, validator=ge(1))
     """A batch holds at most this many submissions."""
     queue_submissions_max: int = attrs.field(default=16384, validator=ge(1))
-    """Submissions waiting for a slot; more are refused as overload."""
+    """The most submissions that may wait for a slot; more are refused as overload."""
     queue_bytes_max: int = attrs.field(default=32 * 2**20, validator=ge(1))
-    """Their bytes, together."""
+    """The most bytes of submissions that may wait for a slot; more are refused as overload."""
     peer_in_flight_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
-    """Accepts sent to one peer and not answered; beyond it the peer is fed from the log later."""
+    """The most bytes of unacknowledged Accepts per peer. A peer that falls further behind catches up from the log."""
     accept_ahead_slots_max: int = attrs.field(default=256, validator=ge(1))
-    """How far above its own chosen_through an acceptor takes slots into memory."""
+    """How many slots beyond its own commit position an acceptor accepts."""
     piece_bytes_max: int = attrs.field(default=2**20, validator=ge(1))
-    """Values in one Promise or Learn piece (a single larger value travels alone)."""
+    """The most bytes of values in one Promise or catch-up message. A single larger value is sent alone."""
     piece_slots_max: int = attrs.field(default=1024, validator=ge(1))
-    """Slots in one Promise or Learn piece."""
+    """The most slots in one Promise or catch-up message."""
     reads_waiting_max: int = attrs.field(default=16384, validator=ge(1))
-    """Linearizable reads that wait, for a confirmation or to be answered; more are refused as overload."""
+    """The most linearizable reads that may be pending; more are refused as overload."""
     are_invariants_checked: bool = False
-    """Whether the core compares all it keeps with itself after each input; for tests and simulators."""
+    """Whether the core checks all its invariants after each input. Meant for tests and simulation."""
 
     @property
     def election_timeout_s(self) -> float:
-        """How long a leader may be silent; an answer that takes longer than this counts no more."""
+        """How long a leader may be silent before it is replaced. Heartbeat replies that take longer are ignored."""
         return self.election_rounds * self.heartbeat_interval_s
 
     @property
     def leader_patience_rounds(self) -> int:
-        """For how long a leader that hears no quorum stays one.
+        """The number of rounds after which a leader that reaches no quorum steps down.
 
-        Nobody is kept waiting by it: it says that it is unhappy, so whoever reaches a quorum takes over after
-        ``election_rounds``. If nobody does, its followers may be held up by their disks, for which they are given as
-        much time as it is itself (``disk_stall_s``).
+        This does not delay failover: the leader reports that it has no quorum, so a node that reaches one takes over
+        after ``election_rounds``. If none does, the followers may be waiting for their disks, and they get the same
+        allowance as the leader's own disk (``disk_stall_s``).
         """
         return max(self.election_rounds, math.ceil(self.disk_stall_s / self.heartbeat_interval_s))
 
     @property
     def open_slots_max(self) -> int:
-        """Slots a node may hold above what it knows chosen.
+        """The most slots that a node may hold above its commit position.
 
-        Those that a new leader adopts, which an acceptor took ahead; its barrier; and what it proposes beside its own
-        writes, which others may choose before they are durable here. A node that starts again holds as many more at
-        most: the position on its disk is one write older than the records.
+        A new leader holds the slots that it adopts from an acceptor, its barrier, and the proposals that peers may
+        choose before its own fsync. A restarted node may hold twice that, because the stored commit position is one
+        write older than the stored records.
         """
         return 2 * (self.accept_ahead_slots_max + 1 + self.undurable_slots_max)
 

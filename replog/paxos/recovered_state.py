@@ -1,4 +1,4 @@
-"""What a replica remembers when it starts: the log store reads it, the roles begin from it."""
+"""The durable Paxos state that a replica starts from."""
 
 from __future__ import annotations
 
@@ -10,20 +10,19 @@ from .messages import AcceptedSlot
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """What a log store remembers when it is opened.
+    """The Paxos state that the log store reads from disk when it is opened.
 
-    Parameters
-    ----------
-    promise: the highest durable promise.
-    chosen_through: the durable hint; every slot up to it and above ``compacted_through`` has a record.
-    compacted_through: slots up to here are gone.
-    accepted: the tail above ``chosen_through``, ascending; damaged records are not in it.
-    damaged_chosen: slots at or below ``chosen_through`` whose records are damaged: repaired from peers (P10).
-        With ``compacted_through`` among them the state stands below the log, and a peer's state is fetched.
-    damaged_reason: empty, or why this node must abstain: its promise or an unchosen acceptance is damaged (P9, P10).
-    membership: the newest membership known chosen.
-    log_time_ms: the newest stamp at or below ``chosen_through`` that the state has not applied (P11).
-    incarnation: of the directory; empty: it is not known to be one of several (P9).
+    Attributes:
+        promise: The highest durable promise.
+        chosen_through: The stored commit position. Every uncompacted slot up to it has a record.
+        compacted_through: Slots up to here are compacted.
+        accepted: The records above ``chosen_through``, ascending, without corrupt ones.
+        damaged_chosen: Chosen slots with corrupt records, which are repaired from peers (P10). If it includes
+            ``compacted_through``, the state is older than the start of the log and a snapshot is fetched.
+        damaged_reason: Why this node must abstain, or empty: its promise or an unchosen record is corrupt (P9, P10).
+        membership: The newest membership known to be chosen.
+        log_time_ms: The newest timestamp among the chosen slots that are not applied yet (P11).
+        incarnation: The id of the data directory; empty if it has none (P9).
     """
 
     promise: Ballot

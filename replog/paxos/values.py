@@ -1,7 +1,7 @@
-"""What a slot can hold, and the bytes it is proposed, stored and checked as.
+"""The values that a slot can hold, and their encoding.
 
-A value is encoded once, by the leader that first proposes it; from then on it travels as bytes with the
-crc32c made over them, through the acceptors' disks to the Applier, which alone decodes it.
+The leader that first proposes a value encodes it once. From then on it is passed as bytes with a crc32c, through the
+acceptors' logs to the ``Applier``, which is the only place that decodes a batch.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ class NoOp(msgspec.Struct, array_like=True, frozen=True, tag=0):
 
 
 class Batch(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """Client submissions ordered together.
+    """Client submissions that share one slot.
 
-    Parameters
-    ----------
-    time_ms: its stamp, milliseconds since the Unix epoch. Log time at a slot is the newest stamp up to there, since a
-        leader may have to adopt what an older ballot left above what a newer one chose (P4, P11).
-    submissions: opaque submissions in order, each as it left its client.
+    Attributes:
+        time_ms: The leader's timestamp in Unix milliseconds. Log time at a slot is the maximum timestamp so far,
+            because a leader may have to adopt an older ballot's value above a newer one (P4, P11).
+        submissions: The submissions in order, as the opaque bytes that the clients sent.
     """
 
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
@@ -36,19 +35,18 @@ SlotValue = NoOp | Batch | Membership
 
 
 class MalformedValue(Exception):
-    """Bytes that are no value of this version."""
+    """The bytes are not a slot value that this release can decode."""
 
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[SlotValue] = msgspec.msgpack.Decoder(SlotValue)
 _MEMBERSHIP_STARTS = frozenset({b"\x94\x02", b"\x95\x02", b"\x96\x02"})
 _STARTS = frozenset({b"\x91\x00", b"\x93\x01"}) | _MEMBERSHIP_STARTS
-"""An array of exactly the fields that its tag has, and the tag; a Membership's last two may be left out."""
+"""The valid first two bytes: the msgpack array length and the tag. A Membership may omit its last two fields."""
 
 
 def encode_value(value: SlotValue) -> bytes:
-    """Fields of a Membership that came later are left out where they say nothing, so that a value has the bytes that it
-    always had."""
+    """Encode a slot value. A Membership omits empty trailing fields, so that it encodes as in older releases."""
     if isinstance(value, Membership) and not value.described:
         fields = (Membership.__struct_config__.tag, value.version, value.voters, value.learners)
         return _encoder.encode((*fields, value.next_node) if value.next_node else fields)
@@ -56,13 +54,14 @@ def encode_value(value: SlotValue) -> bytes:
 
 
 def decode_value(data: bytes) -> SlotValue:
-    """Decode a chosen value; the verdict depends on the bytes alone (see ``apply.submissions.decode_submission``).
+    """Decode a chosen value. The result depends only on the bytes (see ``apply.submissions.decode_submission``).
 
-    Raises ``MalformedValue`` and nothing else. The bytes' checksum has been verified before, so they are what somebody
-    proposed: a forger, or a newer version. They are chosen all the same, and every replica does the same with them.
+    Raises:
+        MalformedValue: The bytes are invalid. Their checksum was verified, so a forger or a newer release proposed
+            them. The slot is still chosen, and every replica treats it alike. No other exception is raised.
     """
     if data[:2] not in _STARTS:
-        raise MalformedValue("it does not begin as a value of this version does")
+        raise MalformedValue("the first bytes match no slot value that this release knows")
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -73,20 +72,24 @@ NO_OP = encode_value(NoOp())
 _INTEGER_BYTES = {0xCC: 1, 0xCD: 2, 0xCE: 4, 0xCF: 8}
 
 STAMPS_SLOTS: Final = 256
-"""The newest stamp up to a slot is in one of so many before it: only what an older ballot left, at most a window of
-slots, carries an older one (P11)."""
+"""The number of slots to search backwards for the highest timestamp. Only values adopted from an older ballot, at most
+one window of slots, have out-of-order timestamps (P11).
+"""
 
 
 def stamp_of(data: bytes) -> int:
-    """The ``time_ms`` of a batch, 0 of anything else: read off its first bytes, without decoding the batch."""
+    """Return the ``time_ms`` of an encoded batch without decoding it, or 0 for any other value."""
     if len(data) < 3 or data[1] != 1:
         return 0
     return data[2] if data[2] < 0x80 else int.from_bytes(data[3 : 3 + _INTEGER_BYTES.get(data[2], 0)], "big")
 
 
 def genesis_of(value: bytes) -> bytes:
-    """What tells a cluster that begins with this batch from one that was begun anew under its name: no two begin with
-    the same one at the same millisecond. Empty if it is none, for all that looks for the first one alike."""
+    """Hash a cluster's first batch, to distinguish the cluster from one that is recreated under the same name.
+
+    No two clusters start with the same batch in the same millisecond. The result is empty unless ``value`` is a valid
+    batch with a timestamp, so that all callers agree on which batch is the first.
+    """
     try:
         is_first = bool(stamp_of(value) and decode_value(value))
     except MalformedValue:
@@ -95,7 +98,7 @@ def genesis_of(value: bytes) -> bytes:
 
 
 def decode_membership(data: bytes) -> Membership | None:
-    """The Membership in a chosen value, or None: told by the tag, without decoding a batch."""
+    """Return the Membership that ``data`` encodes, or None for any other value. A batch is not decoded."""
     if data[:2] not in _MEMBERSHIP_STARTS:
         return None
     try:

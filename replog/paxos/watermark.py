@@ -1,11 +1,10 @@
-"""What a node has written, in two numbers, and what others remember of that.
+"""Watermarks, which detect a disk that was rolled back.
 
-A disk that is set back (a snapshot of a machine is restored, an older copy of a directory takes its place) has lost
-promises and acceptances that others rest on, and nothing on it says so. The others can: they have heard of them.
+Restoring a VM snapshot or an old copy of a data directory loses promises and votes that other nodes depend on, and the
+disk shows no trace of that. Peers can detect the loss, because they remember the highest slot and ballot that the node
+reported. A node that has lost data does not vote (P9).
 
-Rule protected: a node that can't trust its memory does not vote (P9).
-
-Never: take a word for more than it was when it was given.
+A peer's record must never claim more than the node had made durable when it reported.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ from .messages import Name
 
 
 class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """How far a node's log goes, or its state, and the highest ballot that it has promised.
+    """The highest slot in a node's log or state, and the highest ballot that the node has promised.
 
-    ``incarnation``: of its directory; another one never had any of it.
+    ``incarnation`` identifies the data directory. Watermarks of different directories are not comparable.
     """
 
     log_through: Slot = BEFORE_LOG
@@ -27,7 +26,7 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
     incarnation: Name = b""
 
     def lack_of(self, remembered: Watermark) -> str:
-        """Empty, or what a node that has this has lost of what it once said that it had."""
+        """Describe what this watermark has lost compared with ``remembered``; return an empty string if nothing."""
         if self.incarnation != remembered.incarnation:
             return ""
         if self.log_through < remembered.log_through:
@@ -38,4 +37,4 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 NO_MEMORY = Watermark()
-"""Of whom nothing was heard, or who is told nothing."""
+"""The empty watermark, used when nothing is known about a node or nothing should be compared."""

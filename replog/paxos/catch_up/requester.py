@@ -1,9 +1,8 @@
-"""Catching up: how this node comes to know what it lacks.
+"""The requesting side of catch-up: fetches the chosen slots that are missing or corrupt on this node.
 
-It owns the one question that is under way, or the one state that is fetched instead, and what peers have said they can
-teach. What an answer means is the learner's. What it protects is progress: what is missing or damaged here is asked
-for, one question at a time, from any peer that has it; what no peer's log can give any more, because it is compacted or
-damaged there too, is replaced by a peer's state; and no peer is waited for without end.
+``CatchUp`` tracks which slots each peer has and keeps at most one request in flight. If no peer's log has a slot,
+because it is compacted or corrupt there too, it fetches a snapshot instead. Every request has a timeout, after which
+another peer is tried. ``Learner`` stores the slots that arrive.
 """
 
 from __future__ import annotations
@@ -26,19 +25,20 @@ from replog.paxos.shared.peers import Peer, Peers
 from .snapshot_fetch import Transfer
 
 FROM_NOTHING_SLOTS_MAX: Final = 256
-"""A newcomer that lacks more than this fetches a state, also where the whole log is there still: a million commands are
-applied for a minute, and their state comes in seconds."""
+"""A node with an empty log fetches a snapshot if it is more than this many slots behind, even if peers have the full
+log. Applying a million commands takes a minute, while their snapshot arrives in seconds.
+"""
 
 
 class _Question(NamedTuple):
-    """A LearnRequest that is not answered yet."""
+    """An unanswered LearnRequest."""
 
     peer: Peer
     slot: Slot
 
 
 class CatchUp:
-    """Asks for what is missing; at most one question or one transfer is under way."""
+    """Requests missing slots or a snapshot from peers, with at most one request or transfer in flight."""
 
     def __init__(
         self,
@@ -60,9 +60,9 @@ class CatchUp:
         self._question: _Question | None = None
         self._transfer: Transfer | None = None
         self._given_up: Transfer | None = None
-        """The last one, which its peer left without an answer; it may go on."""
+        """The last snapshot transfer that timed out. It resumes if the same peer is selected again."""
         self._awaited: _Question | None = None
-        """The slot that a peer is to tell as soon as it is chosen."""
+        """The long-poll request for the next slot, which the peer answers when that slot is chosen."""
         self._retry_at_s = 0.0
         self._wanted = BEFORE_LOG
         self._wanted_since_s = 0.0
@@ -70,7 +70,7 @@ class CatchUp:
 
     @property
     def goal(self) -> Slot:
-        """The highest slot anybody is known to know chosen."""
+        """The highest slot that this node or any peer has reported as chosen."""
         return max(self._goal, self._standing.chosen_through)
 
     @property
@@ -79,27 +79,27 @@ class CatchUp:
 
     @property
     def next_wanted(self) -> Slot:
-        """The first slot that is neither known chosen nor on its way to the disk as taught."""
+        """The first slot that is neither known to be chosen nor already received by catch-up."""
         return Slot(self._standing.taught_through + 1)
 
     @property
     def fetched_bytes(self) -> int | None:
-        """Of the state that is on its way here; None: none is."""
+        """The bytes received of the snapshot that is being fetched, or None if no transfer is running."""
         return None if self._transfer is None else self._transfer.position
 
     def sizes(self) -> list[Size]:
         lacked = max((len(peer.lacks) for peer in self._peers.all_heard), default=0)
         return [Size("slots that a peer lacks", lacked, len(self._standing.damaged) + 1)]
 
-    # --- what peers have ---
+    # --- peers' positions ---
 
     def on_chosen_elsewhere(self, chosen_through: Slot) -> None:
-        """Somebody knows the log chosen up to here."""
+        """Record that the log is chosen up to ``chosen_through`` on some node."""
         if chosen_through > self._goal:
             self._goal = chosen_through
 
     def on_position(self, peer: Peer, chosen_through: Slot, compacted_through: Slot | None = None) -> None:
-        """A peer said how far it knows the log chosen and (unless None) how much of it is gone there."""
+        """Record a peer's commit position and, unless it is None, its compaction point."""
         if chosen_through > peer.chosen_through:
             peer.chosen_through = chosen_through
         if compacted_through is not None and compacted_through > peer.compacted_through:
@@ -113,7 +113,7 @@ class CatchUp:
             self._question = None
 
     def on_learn(self, peer: Peer, message: Learn) -> None:
-        """The answer to a question, which may say that the peer has nothing either."""
+        """Complete the pending request. An empty reply means that the peer cannot read the slot either."""
         self.on_position(peer, message.chosen_through)
         question = self._question
         if question is None or question.peer is not peer:
@@ -130,7 +130,7 @@ class CatchUp:
             self.forget_lacking()
 
     def forget_lacking(self) -> None:
-        """Who lacks a slot matters only while this node wants it."""
+        """Forget which peers are missing a slot once this node no longer needs that slot."""
         self._peers.keep_lacking(self._standing.taught_through, self._standing.damaged)
 
     def on_link_closed(self, peer: Peer, now_s: float) -> None:
@@ -142,13 +142,14 @@ class CatchUp:
             self._transfer.on_link_closed()
             self._retry_at_s = now_s
 
-    # --- asking ---
+    # --- requesting slots ---
 
     def ask(self, now_s: float, *, holds_next: bool) -> None:
-        """Ask for what is missing.
+        """Request missing or corrupt slots, or retry a request that has timed out.
 
-        ``holds_next``: the next slot was accepted here at the followed ballot, so the leader's word will do. Then, or
-        where a peer is to tell it (``listen``), nothing is asked until it has been missing for a while.
+        ``holds_next`` means that this node accepted the next slot at the leader's ballot and needs only the leader's
+        commit position. In that case, or if ``listen`` has already requested the slot, the request is delayed by
+        ``resend_interval_s``.
         """
         assert self._question is None or self._transfer is None, (self._question, self._transfer)
         asked = self._question or self._transfer
@@ -174,9 +175,9 @@ class CatchUp:
             self._ask(self.next_wanted, self._goal, now_s)
 
     def listen(self) -> None:
-        """Have a peer tell what comes next as soon as it is chosen; rather not the leader, who has enough to do (M14).
+        """Long-poll a voter for the next chosen slot. Prefer a follower, to keep load off the leader (M14).
 
-        Nobody waits for the answer: if it is lost, the next heartbeat says that something is missing.
+        The request has no timeout: if the reply is lost, the next heartbeat reveals the gap.
         """
         wanted = self.next_wanted
         if self._is_awaited() or self._goal >= wanted or self._transfer is not None or not self._has_room:
@@ -198,14 +199,14 @@ class CatchUp:
 
     @property
     def _has_room(self) -> bool:
-        """Bounded memory: whether the disk has taken enough of what was taught for more to come."""
+        """Whether enough received slots are durable to request more. This backpressure bounds memory."""
         return self._standing.taught_through - self._standing.chosen_through < self._options.piece_slots_max
 
     def _ask_repair(self, now_s: float) -> bool:
-        """Ask for the lowest damaged slots that somebody may have, or that the state machine can't go on without.
+        """Request the first corrupt slot that a peer may have or that blocks the state machine. Return whether one was.
 
-        Whatever else is damaged close behind is asked for with them. In between the log goes on, and whoever has
-        nobody to ask looks no sooner: very many slots may be damaged.
+        The request includes the corrupt slots that follow closely. Repairs are rate limited, even when no peer can
+        help, because very many slots may be corrupt and normal catch-up must continue in between.
         """
         applied_through = self._standing.applied_through
         if not (ahead := self._peers.ahead(min(self._standing.damaged))):
@@ -221,24 +222,24 @@ class CatchUp:
 
     def _able(self, slot: Slot, ahead: list[Peer]) -> list[Peer]:
         if slot <= self._standing.compacted_through:
-            return []  # the state machine lacks what is gone from the log: only a state goes over that
+            return []  # the slot is compacted here but not applied, so only a snapshot helps
         if self._standing.taught_through == BEFORE_LOG and self._goal > FROM_NOTHING_SLOTS_MAX:
             return []
         return [peer for peer in ahead if not peer.is_without(slot)]
 
     def _ask(self, slot: Slot, through: Slot, now_s: float) -> bool:
-        """Ask a peer that has ``slot``; if none that answers has it, fetch the state of one that is past it.
+        """Request ``slot`` from a responsive peer that has it, or else fetch a snapshot from a peer that is past it.
 
-        A slot that is applied here is asked for only where somebody may have it. Returns whether anybody was asked.
+        No snapshot is fetched for a slot that is already applied here. Returns whether a request was sent.
         """
         ahead = self._peers.ahead(slot)
         able = self._able(slot, ahead)
         fresh = [peer for peer in able if not peer.is_silent]
         if not fresh:
             if now_s < self._retry_at_s:
-                return False  # everybody able has failed to answer: pause before asking again
+                return False  # every peer that has the slot timed out; wait before retrying
             if slot <= self._standing.applied_through:
-                fresh = able  # the state has it: no other one is of use, and who was silent is asked again
+                fresh = able  # already applied, so a snapshot is useless; retry the unresponsive peers
             elif all(peer.is_silent for peer in ahead):
                 for peer in self._peers.all_heard:
                     peer.is_silent = False
@@ -254,10 +255,10 @@ class CatchUp:
         self._outbox.send(peer.node, LearnRequest(slot, through))
         return True
 
-    # --- state transfer: the core decides and carries positions, the bytes come from storage ---
+    # --- snapshot transfer: the core tracks offsets, and the driver reads and stores the bytes ---
 
     def _begin_transfer(self, ahead: list[Peer], now_s: float) -> None:
-        """Fetch the state of the best of ``ahead``: whoever is past a slot has a state that holds it, or soon will."""
+        """Start fetching a snapshot from the best peer in ``ahead``. Each has applied the missing slot, or soon will."""
         peer = max(ahead, key=Peer.fitness_as_source)
         before = self._given_up
         self._transfer = Transfer(peer, self._options.resend_interval_s) if before is None else before.go_on(peer)
@@ -279,15 +280,16 @@ class CatchUp:
         heard = [] if self._standing.damaged else self._able(self.next_wanted, self._peers.answering(self.next_wanted))
         if heard or transfer.failures > self._options.election_rounds:
             transfer.peer.is_silent = True
-            for peer in heard:  # their logs have it, and only a question may have been lost
+            for peer in heard:  # their logs have the slot; perhaps only a request was lost
                 peer.is_silent = False
-            self._given_up = None if self._standing.is_witness else transfer  # what a witness waits for is no slow link
+            # a witness's timeout is not caused by a slow connection, so its transfer is not resumed
+            self._given_up = None if self._standing.is_witness else transfer
             self._transfer = None
         else:
             self._fetch(transfer, transfer.question, now_s)
 
     def on_snapshot_chunk(self, peer: Peer, message: SnapshotChunk, now_s: float) -> None:
-        """Take the chunk that is next."""
+        """Pass a snapshot chunk to the driver for storage if it is the expected one and its checksum is valid."""
         transfer = self._transfer
         if transfer is None or transfer.peer is not peer or not transfer.is_next(message):
             return
@@ -295,7 +297,7 @@ class CatchUp:
             self.damaged_received_count += 1
             return
         if not self._is_of_use(message.applied_through):
-            self._transfer = self._given_up = None  # it would lead backwards: the log goes further by itself
+            self._transfer = self._given_up = None  # the snapshot is older than this node's log
             self._peers.forget_lacking()
             return
         transfer.take(message, now_s)
@@ -304,7 +306,7 @@ class CatchUp:
         )
 
     def _is_of_use(self, applied_through: Slot) -> bool:
-        """Whether a state at that slot goes beyond the log, or over damage the state machine is stuck at."""
+        """Return whether a snapshot at this slot is ahead of the log, or covers a corrupt slot that is not applied."""
         standing = self._standing
         stuck_at = min((slot for slot in standing.damaged if slot > standing.applied_through), default=None)
         return applied_through > standing.chosen_through or (stuck_at is not None and applied_through >= stuck_at)
@@ -318,17 +320,17 @@ class CatchUp:
         self._fetch(transfer, transfer.want_next(now_s), now_s)
 
     def end_transfer(self) -> None:
-        """The state that was on its way is here, or needed no more: whatever is missing now is asked for anew."""
+        """End the snapshot transfer, installed or not. Slots that are still missing are requested again."""
         self._transfer = self._given_up = None
         self._question = None
         self._retry_at_s = 0.0
         self._peers.forget_lacking()
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
+        """Assert that at most one request is in flight, and that the applied position is justified."""
         assert self._question is None or self._transfer is None, (self._question, self._transfer)
         assert self._question is None or not self._question.peer.is_link_closed, self._question
-        # P7: what is applied was released, or is the state that is being installed.
+        # P7: an applied slot was released, or is part of the snapshot that is being installed.
         applied_through = self._standing.applied_through
         if applied_through > self._standing.chosen_through:
             assert self._transfer is not None, (applied_through, self._standing.chosen_through)

@@ -1,8 +1,8 @@
-"""The teacher: what this node tells peers that are behind.
+"""The serving side of catch-up: sends chosen slots to peers that are behind.
 
-It owns nothing but who is being read for, and who waits for what comes next: a node without a vote is sent no
-proposals, and would hear of them a heartbeat later (M14). Rule protected: only what is known chosen is taught (P8), one
-piece at a time to each peer, and what is gone from the log is said to be gone.
+Only slots that are known to be chosen are sent (P8), with at most one log read in flight per peer. A request for
+compacted slots is answered with ``BelowFloor``. A request for a slot that is not chosen yet is held until it is (a long
+poll), because a non-voter receives no Accepts and would otherwise lag by a heartbeat interval (M14).
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from replog.paxos.shared.peers import Peer
 
 
 class CatchUpResponder:
-    """Answers questions for chosen slots from the log."""
+    """Answers peers' LearnRequests from this node's log."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
         self._options = options
         self._outbox = outbox
         self._standing = standing
         self._listeners: list[Peer] = []
-        """Each waits for a slot, or did before its link was closed."""
+        """The peers that wait for a slot to be chosen. Some may have disconnected since."""
 
     def on_learn_request(self, peer: Peer, message: LearnRequest) -> None:
-        """Have the piece read; below the floor say so; what is not chosen yet is told when it is."""
+        """Schedule a log read for the request, reply that the slots are compacted, or wait until they are chosen."""
         chosen_through, compacted_through = self._standing.chosen_through, self._standing.compacted_through
         if message.from_slot <= compacted_through:
             self._outbox.send(peer.node, BelowFloor(compacted_through, chosen_through))
@@ -50,7 +50,7 @@ class CatchUpResponder:
             )
 
     def on_released(self, records: Sequence[AcceptedSlot]) -> None:
-        """These have just become known chosen, and whoever waits for the first of them gets a piece at once (M14)."""
+        """Send newly chosen slots to the peers that wait for one of them (M14)."""
         if not self._listeners:
             return
         listeners, self._listeners = self._listeners, []
@@ -67,7 +67,7 @@ class CatchUpResponder:
         self._outbox.send(peer.node, Learn(self._standing.chosen_through, tuple(piece)))
 
     def on_slots_read(self, peer: Peer, slots: Sequence[AcceptedSlot]) -> None:
-        """A piece has been read (empty: nothing could be read)."""
+        """Send a peer the slots that were read for it; ``slots`` is empty if none was readable."""
         assert not slots or slots[-1].slot <= self._standing.chosen_through, slots[-1]  # P8
         peer.is_read_for = False
         self._outbox.send(peer.node, Learn(self._standing.chosen_through, tuple(slots)))

@@ -1,14 +1,13 @@
-"""What a log has to keep for others where some voters are witnesses: they have the log and no state.
+"""Limits on log compaction in a cluster with witnesses, which are voters that store the log but no state.
 
-Elsewhere a state takes the place of the slots below it, for whoever keeps it and for whoever fetches it. A witness can
-neither lead nor give anybody a state; what it brings to a quorum are its slots. Rules protected (docs/PROTOCOL.md,
-"Witnesses"):
+Without witnesses, a snapshot can replace all slots below it. A witness can neither lead nor send a snapshot, so its log
+is all that it contributes to a quorum. Invariants (docs/PROTOCOL.md, "Witnesses"):
 
-- W1: a witness keeps a slot until every voter that keeps the state has it durably. So of each slot that a quorum holds
-  there is either a slot or a state at whoever is left of it.
-- W2: whoever keeps the state keeps a slot, too, until all of these have it, or all witnesses do, those without a vote
-  among them. So a witness that was away misses only what it need not keep: it goes on at the floor of the log that it
-  learns from, without a state.
+- W1: A witness keeps a slot until every full voter has it durably. So any surviving member of a slot's quorum has
+  either the slot or a state that includes it.
+- W2: A full replica also keeps a slot until all full voters have it, or all witnesses do, non-voting ones included. So
+  a witness that was offline misses only slots that it need not keep. It resumes at a peer's compaction point, without a
+  snapshot.
 """
 
 from __future__ import annotations
@@ -21,19 +20,21 @@ from replog.paxos.shared.peers import Peers
 
 
 def _held(standing: LocalState, peers: Peers, nodes: Iterable[NodeId]) -> Slot:
-    """Up to where all of these have everything, as far as this node was told."""
+    """Return the last slot up to which all of ``nodes`` have reported having the log."""
     held = (standing.chosen_through if node == standing.node else peers[node].held_through for node in nodes)
     return min(held, default=BEFORE_LOG)
 
 
 def held_by_states(standing: LocalState, peers: Peers) -> Slot:
-    """Up to where every voter that keeps the state has everything."""
+    """Return the last slot up to which every voter that is not a witness has the log."""
     return _held(standing, peers, standing.membership.states)
 
 
 def spared_through(standing: LocalState, peers: Peers) -> Slot:
-    """Slots up to here may leave this node's log, once its own state has them (W1, W2). Of whoever is no member nothing
-    may: what it is still needed for (M9) may be its log."""
+    """Return the last slot that may be compacted once this node's state includes it (W1, W2).
+
+    A removed node compacts nothing, because the cluster may still need its log (M9).
+    """
     if standing.node not in standing.membership.members:
         return BEFORE_LOG
     if not standing.witnesses:
@@ -47,12 +48,12 @@ def spared_through(standing: LocalState, peers: Peers) -> Slot:
 def floor_for(
     standing: LocalState, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
 ) -> Slot:
-    """Where a witness that asks for a state goes on instead; ``BEFORE_LOG``: nobody knows yet whether it may.
+    """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
 
-    One that was removed goes on, and ends, when nobody needs its log any more (M9: ``is_settled``). A learner begins
-    anywhere. One with a vote goes on at this log's floor if all that keep the state have come so far. That may be known
-    by the floor alone: by W2 it is no higher, if the witness never had what is below it, and if it was not raised for a
-    state that came from a peer (``installed_through``).
+    A removed witness may skip ahead, and then exit, once the cluster no longer needs its log (M9: ``is_settled``). A
+    non-voting witness may start anywhere. A voting witness resumes at this log's compaction point if all full voters
+    have reached that point. W2 guarantees that they have if the witness never had the compacted slots, unless this node
+    compacted them to install a peer's snapshot (``installed_through``).
     """
     if witness not in standing.membership.members and not is_settled:
         return BEFORE_LOG

@@ -1,10 +1,10 @@
-"""A state on its way here, one chunk at a time: what has come, what is wanted next, and how long an answer may take.
+"""The progress and the adaptive timeout of one incoming snapshot transfer.
 
-A chunk may need seconds, over a slow link or from a slow disk. Whoever asks for it again too soon has it sent twice,
-which makes a slow link slower, and whoever gives up too soon never gets a state at all. So an answer may take twice as
-long as the last one did, and each time that none came, twice as long again.
+A chunk can take seconds over a slow connection or from a slow disk. Retrying too early sends the chunk twice and slows
+the connection further, and giving up too early never completes a snapshot. The timeout is therefore twice the duration
+of the last chunk, and it doubles after each expiry (exponential backoff).
 
-Never: hold a chunk; ask by itself.
+This module holds no chunk data and sends no messages; ``CatchUp`` does both.
 """
 
 from __future__ import annotations
@@ -18,16 +18,12 @@ from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.paxos.shared.peers import Peer
 
 WAITS_MAX: Final = 32
-"""No answer is waited for longer than so many of the shortest waits: a sender lets go of a snapshot that nobody asks
-for."""
+"""The longest timeout, as a multiple of the shortest. It is capped because a sender closes an idle snapshot."""
 
 
 @attrs.define(eq=False)
 class Transfer:
-    """From one peer.
-
-    ``wait_min_s``: no answer may take less than that.
-    """
+    """A snapshot transfer from one peer. ``wait_s`` is the current timeout, and ``wait_min_s`` its lower bound."""
 
     peer: Peer
     wait_min_s: float
@@ -39,17 +35,17 @@ class Transfer:
     failures: int = 0
     _wanted_since_s: float = 0.0
     _late_count: int = 0
-    """Answers that may come still, to a question that was asked again: each may begin another snapshot."""
+    """Duplicate replies that may still arrive for a retried request. Each may belong to a different snapshot."""
 
     def go_on(self, peer: Peer) -> Transfer:
-        """After it was given up: the same peer goes on where it was, another one is given as much time."""
+        """Resume an abandoned transfer from the same peer, or start over with another peer at the same timeout."""
         if peer is not self.peer:
             return Transfer(peer, self.wait_min_s, self.wait_s)
         self.failures = 0
         return self
 
     def want_next(self, now_s: float) -> FetchSnapshot:
-        """The question for the next chunk, asked for the first time."""
+        """Return the request for the next chunk, and start timing it."""
         self._wanted_since_s = now_s
         return self.question
 
@@ -58,19 +54,19 @@ class Transfer:
         return FetchSnapshot(self.snapshot, self.position)
 
     def on_no_answer(self) -> None:
-        """Nothing came for a whole wait, so nothing late is under way any more."""
+        """Record a timeout and double the next one. Duplicate replies are no longer expected."""
         self.failures += 1
         self._late_count = 0
         self._wait_for(2 * self.wait_s)
 
     def on_link_closed(self) -> None:
-        """Nothing is under way any more, so how long it took says nothing; also while a piece is being stored."""
+        """Count a failure and reset the timeout, because a disconnection says nothing about the transfer's speed."""
         self.failures += 1
         self.wait_s = self.wait_min_s
         self._late_count = 0
 
     def is_next(self, chunk: SnapshotChunk) -> bool:
-        """Whether it is what was asked for; a sender that lost the snapshot begins another one at position 0."""
+        """Return whether ``chunk`` is the expected one. A sender that closed the snapshot starts another at offset 0."""
         is_other = chunk.snapshot != self.snapshot
         if is_other and self._late_count:
             self._late_count -= 1
@@ -78,7 +74,7 @@ class Transfer:
         return not self.is_storing and chunk.position == (0 if is_other else self.position)
 
     def take(self, chunk: SnapshotChunk, now_s: float) -> None:
-        """It is on its way to the disk."""
+        """Record that ``chunk`` is being stored, and adapt the timeout to how long it took to arrive."""
         self.snapshot, self.applied_through, self.position = chunk.snapshot, chunk.applied_through, chunk.position
         self.is_storing = True
         self._late_count, self.failures = self.failures, 0

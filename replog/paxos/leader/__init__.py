@@ -1,1 +1,7 @@
-"""Leader election and failure detection."""
+"""Leader election and failure detection.
+
+``election`` detects a dead leader: a node starts a ballot after ``election_rounds`` heartbeat rounds without a live
+leader, or as soon as a quorum confirms the loss after the leader's connection has closed. ``failure_detector`` extends
+that timeout while a large message or an fsync explains the silence. ``fitness`` checks this node's own health, and
+``leadership`` acts on all three.
+"""

@@ -1,21 +1,26 @@
-"""The election: who ought to lead, judged by who can reach a quorum.
+"""Leader election: detects a dead leader through heartbeat rounds, and decides which node takes over.
 
-It owns the heartbeat rounds and what they said. It does not propose, promise or count votes; nothing it decides can
-hurt safety. What it protects is progress and calm: a leader that reaches a quorum stays, one that does not goes.
+The election affects only liveness, never safety. A leader that reaches a quorum stays; one that does not is replaced.
 
-Ballot leader election after Omni-Paxos (Ng, Haridi, Carbone, EuroSys 2023, section 5). In each round a node asks all
-members how they are. A node is *happy* if it leads and a quorum follows its ballot, or hears its leader say that it
-is happy. It takes over only if it is unhappy, nobody it reaches is happy, and it reaches a quorum itself. So a node
-that merely lost sight of a working leader (chain), or returns with a huge ballot, unseats nobody; and a leader cut
-off from its quorum (quorum loss, constrained election) is replaced by any one node that still reaches one.
+The algorithm is the ballot leader election of Omni-Paxos (Ng, Haridi, Carbone, EuroSys 2023, section 5). In each round
+a node sends a heartbeat to all members. A node is *happy* (has a live leader) if it leads and a quorum follows its
+ballot, or if its leader reports being happy. A node takes over only if it is unhappy, no node that it reaches is happy,
+and it reaches a quorum itself. So a working leader is not deposed by a node that merely lost contact with it (the
+paper's chained scenario) or that returns with a huge ballot. A leader that is cut off from its quorum is replaced by
+any node that still reaches one (the quorum-loss and constrained-election scenarios).
 
-A leader whose questions wait behind its own values on a slow link gets no answers; it knows from its followers' own
-questions that they hear it. They in turn are patient while long messages come from it (``hearing``).
+On a slow connection, a leader's heartbeats queue behind its Accepts and get no timely replies. The leader then relies
+on its followers' heartbeats, which name the ballot that they follow. The followers extend their timeout while large
+messages arrive (``failure_detector``).
 
-Differences from the paper: an answer counts in the round in which it comes, if its question is younger than one
-election timeout, so a round trip may be longer than a round; the ballot a node follows is its acceptor's promise, not a
-copy of its own; a closed link starts a round at once; among candidates that see each other the one with the longest log
-goes first and the others wait a little.
+Differences from the paper:
+
+- A reply counts in the round in which it arrives if its heartbeat is younger than one election timeout, so a round trip
+  may take longer than a round.
+- The ballot that a node follows is its acceptor's promise, not a separate copy.
+- When the connection to the leader closes, the node is *suspicious*: it starts a round immediately and runs shorter
+  rounds.
+- Among candidates that see each other, the one with the longest log goes first and the others back off.
 """
 
 from __future__ import annotations
@@ -34,7 +39,7 @@ from .failure_detector import DISKS_PATIENCE_MAX, QUARTERS, FailureDetector
 
 
 class Election:
-    """Runs rounds, judges them, and says when to take over, to rise above a stray ballot, or to step down."""
+    """Runs heartbeat rounds and decides when this node should take over, raise its ballot or step down."""
 
     def __init__(
         self,
@@ -54,18 +59,18 @@ class Election:
         self.round = 0
         self.is_happy = False
         self.leader: NodeId | None = None
-        """Which other node this one last heard leading."""
+        """The other node that was last seen leading, if any."""
         self.round_at_s = now_s + random.uniform(0.0, options.heartbeat_interval_s)
         self.take_over_at_s: float | None = None
         self.highest_seen = BALLOT_ZERO
         self.astray: frozenset[NodeId] = frozenset()
-        """Whose clocks are far from a quorum's: they lead only if nobody else can (P11)."""
+        """The nodes whose clocks are far from the quorum clock. They lead only if no other node can (P11)."""
         self._asked_at_s: deque[float] = deque(maxlen=QUARTERS * options.election_rounds)
-        """When the rounds began whose answers count."""
+        """The start times of the recent rounds whose replies still count."""
         self._suspicious_from = 0
-        """Answers to earlier questions say nothing about what is suspected."""
+        """The first round after the leader was lost. Replies to earlier rounds are ignored."""
         self._is_excused = False
-        """It was held up, and its round has been put off for that."""
+        """Whether the current round has already been extended because this process was paused."""
         self._unhappy_rounds = 0
         self._is_suspicious = False
         self._judged_round = 0
@@ -73,12 +78,12 @@ class Election:
         self._stray_rounds = 0
         self._promise = BALLOT_ZERO
         self._is_backed = False
-        """A quorum follows its own ballot, or is in the middle of its promises."""
+        """Whether a quorum follows this node's ballot, or is still sending its promises."""
 
     # --- rounds ---
 
     def begin_round(self, leading: Ballot, chosen_through: Slot, now_s: float) -> None:
-        """Ask every member how it is, and say whom this node hears."""
+        """Start a round: send each member a heartbeat that names the ballot which this node follows."""
         interval_s = self._options.heartbeat_interval_s
         self.round += 1
         self.round_at_s = now_s + (interval_s / QUARTERS if self._is_suspicious else interval_s)
@@ -94,9 +99,9 @@ class Election:
             self._outbox.send(peer.node, heartbeat)
 
     def has_been_held_up(self, now_s: float) -> bool:
-        """Whether this process is so late for the end of the round that what others say has not been read yet.
+        """Return whether this process was paused past the end of the round, and if so extend the round once.
 
-        Then the round ends a moment later, once: by then it has been.
+        The extension lets queued heartbeats be read before any peer is suspected.
         """
         interval_s = self._options.heartbeat_interval_s
         if self._is_excused or now_s < self.round_at_s + interval_s / 4:
@@ -107,18 +112,18 @@ class Election:
         return True
 
     def note_ballot(self, ballot: Ballot) -> None:
-        """A ballot of this node's own has to be above every one it has seen in its era.
+        """Record the highest ballot seen in the current era, which this node's next ballot must exceed.
 
-        One of a later era is a reason to learn, never to rise: its membership decides who may stand there (M3).
+        A ballot of a later era is ignored. This node must first learn that membership, which says who may lead (M3).
         """
         if ballot > self.highest_seen and ballot.round < self._standing.rounds_end:
             self.highest_seen = ballot
 
     def on_reply(self, peer: Peer, message: HeartbeatReply) -> bool:
-        """Whether the answer counts: its question is not too old, no later one is answered, and the link is open."""
+        """Record a heartbeat reply and return True, unless it is too old or superseded or its connection has closed."""
         self.hearing.on_answered(peer, message.round, self.round)
         if message.is_voting:
-            self.note_ballot(message.promise)  # a promise that nobody keeps stands in no ballot's way (P9)
+            self.note_ballot(message.promise)  # the promise of a non-voter blocks no ballot (P9)
         first = max(self.round - len(self._asked_at_s) + 1, self._suspicious_from)
         is_newest = peer.reply is None or message.round > peer.reply.round
         if not (first <= message.round <= self.round and is_newest) or peer.is_link_closed:
@@ -127,11 +132,11 @@ class Election:
         return True
 
     def count_silence(self) -> None:
-        """At the end of a round."""
+        """Update how long each peer has been silent. Call at the end of a round."""
         self.hearing.count_silence(1 if self._is_suspicious else QUARTERS)
 
     def _replies(self, *, since: int) -> dict[NodeId, HeartbeatReply]:
-        """What was heard in round ``since`` and later."""
+        """Return each peer's latest reply, if it arrived in round ``since`` or later."""
         return {
             peer.node: peer.reply
             for peer in self._peers.values()
@@ -140,7 +145,7 @@ class Election:
 
     @property
     def is_ready_to_judge(self) -> bool:
-        """Under suspicion a round ends as soon as every member whose link is not known closed has answered."""
+        """Whether the round can end early: the leader is suspected, and every connected member has replied."""
         if not self._is_suspicious or self._judged_round == self.round:
             return False
         return all(peer.heard_round == self.round or peer.is_link_closed for peer in self._peers.values())
@@ -148,7 +153,7 @@ class Election:
     def judge(
         self, promise: Ballot, accepted_through: Slot = BEFORE_LOG, *, is_leading: bool, is_standing: bool = False
     ) -> None:
-        """Decide from what was heard in this round whether this node is happy, and with whom; once a round."""
+        """Decide from this round's replies whether a live leader exists and which node it is. Runs once per round."""
         if self._judged_round == self.round:
             return
         self._judged_round, self._promise = self.round, promise
@@ -162,14 +167,14 @@ class Election:
             is_awaited = self.hearing.is_awaited(promise, accepted_through, self.round, is_standing=is_standing)
             self._is_backed = is_standing and is_awaited
             if is_awaited and not leaders:
-                self.is_happy = is_standing or self.leader is not None  # a candidate that is answered is let finish
+                self.is_happy = is_standing or self.leader is not None  # let a responsive election finish
                 self._calm_down()
                 return
             self.is_happy = bool(leaders)
             best = max(leaders, key=lambda n: replies[n].promise, default=None)
             if best is not None:
                 if self.leader is None or replies[best].promise >= promise:
-                    self.leader = best  # an answer from before this node's own promise names nobody new
+                    self.leader = best  # a reply older than this node's promise does not change the leader
             elif self._unhappy_rounds >= self._options.election_rounds and self._heard_round < self.round - 1:
                 self.leader = None
         if self.is_happy:
@@ -177,10 +182,10 @@ class Election:
         else:
             self._unhappy_rounds += 1
             if self._unhappy_rounds > QUARTERS * self._options.election_rounds:
-                self._is_suspicious = False  # only this node's own link is gone: back to the ordinary pace
+                self._is_suspicious = False  # only this node lost its connection; resume normal rounds
 
     def _is_happy(self, reply: HeartbeatReply) -> bool:
-        """Whoever is happy with a leader of a membership that is over has not heard of it yet."""
+        """Return whether the reply reports a live leader. A leader of an earlier membership does not count."""
         return reply.is_happy and reply.promise.round >= self._standing.rounds_begin
 
     def _is_quorum(self, others: list[NodeId]) -> bool:
@@ -194,7 +199,7 @@ class Election:
     # --- suspicion ---
 
     def on_node_lost(self, node: NodeId, now_s: float) -> None:
-        """Its link is closed, or it has no vote any more: if it led, start a round now, don't wait for silence."""
+        """If ``node`` was the leader, start a round immediately. Call when a node disconnects or loses its vote."""
         if node != self.leader:
             return
         self.is_happy = False
@@ -204,7 +209,7 @@ class Election:
         self.round_at_s = now_s
 
     def on_promised(self, ballot: Ballot, now_s: float) -> None:
-        """The own acceptor promised somebody's ballot: give that candidate its time."""
+        """Reset the election timeout after this node has promised ``ballot``, so that the candidate can finish."""
         self.note_ballot(ballot)
         self._calm_down()
         if ballot.node != self._standing.node:
@@ -214,60 +219,61 @@ class Election:
             self.round_at_s = min(self.round_at_s, now_s + self._options.heartbeat_interval_s)
 
     def on_leader_heard(self, leader: NodeId) -> None:
-        """A message came from the proposer of the promised ballot: that is who leads."""
+        """Record ``leader`` as the current leader, after a message at the promised ballot or a higher one."""
         assert leader != self._standing.node, leader
         self.leader = leader
         self._heard_round = self.round
 
     @property
     def is_led(self) -> bool:
-        """Whether the proposer of the promised ballot was heard in this round or the one before."""
+        """Whether the proposer of the promised ballot sent a message in this round or the previous one."""
         return self._heard_round >= max(0, self.round - 1)
 
     def on_leading(self) -> None:
-        """Nobody else leads: should this node step down, it knows of no leader until it hears one."""
+        """Record that this node is now the leader, and forget the previous one."""
         self.leader = None
         self.is_happy = True
-        self._judged_round = self.round  # what was answered in it was said before there was this leader
+        self._judged_round = self.round  # this round's replies predate the new leader
         self._stray_rounds = 0
         self._calm_down()
 
     def on_quorum_promised(self) -> None:
-        """This node has just led a quorum through phase 1: it reaches one, and may learn what it lacks."""
+        """Reset the election timeout after a quorum has promised, so that this node has time to catch up."""
         self.hearing.disks_patience = 1
         self._calm_down()
 
     def on_abandoned(self) -> None:
-        """The own ballot came to nothing: be patient before the next one, and in it."""
+        """Back off after a failed ballot: delay the next one, and wait twice as long for its promises."""
         self.hearing.disks_patience = min(2 * self.hearing.disks_patience, DISKS_PATIENCE_MAX)
         self._calm_down()
         self.is_happy = False
         self._unhappy_rounds = self._options.election_rounds - 1
 
-    # --- what follows from it ---
+    # --- decisions ---
 
     def should_step_down(self, rounds: int) -> bool:
-        """Who has reached no quorum for so many rounds can't lead."""
+        """Return whether this node has failed to reach a quorum for at least ``rounds`` rounds."""
         return self._unhappy_rounds >= rounds
 
     def should_rise(self) -> bool:
-        """A voter is stuck above the leader's ballot and nobody leads there: the leader takes a higher one.
+        """Return whether the leader needs a higher ballot, because a voter has promised a higher one that has no
+        leader.
 
-        Whoever leads there may be out of this node's hearing. The voter hears it and says so; else two who can't hear
-        each other would unseat each other for ever.
+        The voter reports whether it hears a leader at that ballot, since this node may not reach that leader. Otherwise
+        two leaders that cannot reach each other would depose each other forever.
         """
         return self._stray_rounds >= 2
 
     def _is_voter_astray(self, ballot: Ballot, replies: dict[NodeId, HeartbeatReply]) -> bool:
-        rounds_end = self._standing.rounds_end  # beyond it no ballot of this era stands in anybody's way
+        rounds_end = self._standing.rounds_end  # ballots of later eras do not compete with this one
         above = [reply for reply in replies.values() if reply.promise > ballot and reply.promise.round < rounds_end]
         is_led = any(reply.is_leading or reply.is_led for reply in above)
         return any(reply.is_voting for reply in above) and not is_led
 
     def can_take_over(self, chosen_through: Slot) -> bool:
-        """Unhappy, nobody reached is happy, and a voting quorum is reached (EuroSys 2023, section 5.2).
+        """Return whether this node reaches a quorum of voters and none has a live leader (EuroSys 2023, section 5.2).
 
-        A node far behind a peer it reaches learns first: until then it could not lead anyway (P4).
+        A node that is far behind a reachable peer catches up first, since it could not lead until then anyway (P4).
         """
         replies = self._fresh_replies()
         if self.is_happy or any(self._is_happy(reply) for reply in replies.values()):
@@ -279,10 +285,10 @@ class Election:
         return self._is_quorum([node for node, reply in replies.items() if reply.is_voting])
 
     def consider(self, accepted_through: Slot, chosen_through: Slot, now_s: float, *, is_able: bool = True) -> None:
-        """Set the moment to take over, if the time for it has come; who ranks highest goes first.
+        """Schedule a takeover if the election timeout has expired. Lower-ranked candidates wait longer.
 
-        A node that ought not to lead gives those who could another election timeout, and no more than that: they may
-        be kept from it by something that nobody sees from here.
+        A node that is unfit to lead gives fit nodes one more election timeout. It waits no longer, because they may be
+        blocked by something that this node cannot see.
         """
         if self.take_over_at_s is not None or not self.can_take_over(chosen_through):
             return
@@ -302,29 +308,29 @@ class Election:
         self.take_over_at_s = now_s + ahead * self._options.patience_max_s * self._random.uniform(0.5, 1.0)
 
     def best_successor(self, *, is_fast: bool = False) -> NodeId | None:
-        """The reachable voter that could lead and ought to first; ``is_fast``: none whose disk is slow."""
+        """Return the highest-ranked reachable voter that is able to lead. ``is_fast`` excludes those with slow disks."""
         replies = {node: reply for node, reply in self._fresh_replies().items() if not (is_fast and reply.is_slow)}
         able = [node for node in replies if self.is_able(node) and self._standing.membership.is_voter(node)]
         return max(able, key=lambda node: self._rank(node, replies[node].accepted_through, is_able=True), default=None)
 
     def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, NodeId]:
-        """Who could serve goes first, then whose clock is true, then who has the longest log."""
+        """Return a candidate's sort key: able to serve, then correct clock, then longest log."""
         return (is_able, node not in self.astray, accepted_through, node)
 
     def is_reachable(self, node: NodeId) -> bool:
         return node in self._fresh_replies()
 
     def is_able(self, node: NodeId) -> bool:
-        """Whether it could lead, by what it last said of itself."""
+        """Return whether ``node`` is able to lead, according to its last heartbeat reply."""
         peer = self._peers[node]
         return peer.reply is not None and peer.reply.is_voting and not peer.reply.is_full and not peer.is_witness
 
     def _fresh_replies(self) -> dict[NodeId, HeartbeatReply]:
-        """What was heard in this round or the one before; nothing of whom a closed link hides."""
+        """Return the replies of this round and the previous one, from peers that are still connected."""
         return self._replies(since=self.round - 1)
 
     def check_invariants(self, *, is_leading: bool) -> None:
-        """What holds between two inputs."""
+        """Assert that the known leader, the takeover timer and the peers' replies are consistent."""
         if self.leader is not None:
             assert self.leader in self._peers, self.leader
             assert not is_leading, self.leader

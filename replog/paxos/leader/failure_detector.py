@@ -1,10 +1,12 @@
-"""Hearing: who is silent, and who only seems so because a long message of its is on the way, or waits for a disk.
+"""The failure detector: distinguishes a dead peer from one that is delayed by a large message or an fsync.
 
-Over a slow link a heartbeat and its answer wait behind values, for seconds. So what arrives counts as life: nobody is
-replaced and no candidate gives up because of what is still coming. Nor does one while enough voters answer and only
-their promises are missing, which wait for disks: a new ballot would be one more write. Nothing that safety rests on
-knows of it. What it protects beside patience is that patience ends: bytes alone count for a minute, words without a
-promise for as long as two disks may take.
+On a slow connection, heartbeats and replies can queue behind values for seconds. Arriving bytes therefore count as a
+sign of life: they keep a leader from being replaced and a candidate from giving up. A candidate also keeps waiting
+while a quorum answers heartbeats but has not yet fsynced its promises, because a new ballot would only add another
+write.
+
+Both extensions are bounded: 600 rounds (a minute by default) for bytes alone, and the time of two slow fsyncs for
+promises. Safety does not depend on this module. ``election`` runs the heartbeat rounds and the timeout itself.
 """
 
 from __future__ import annotations
@@ -18,15 +20,15 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
 QUARTERS = 4
-"""So many rounds of a node that is suspicious take as long as one of its ordinary ones."""
+"""The number of short rounds per heartbeat interval while the leader is suspected."""
 DISKS_PATIENCE_MAX = 16
-"""So many times as long as the first time a candidate waits for promises that wait for disks."""
+"""The largest backoff factor for a candidate that waits for promises to be fsynced."""
 _ROUNDS_MAX = 600
-"""For so many rounds in a row a node takes arriving bytes for a word of whom it waits for."""
+"""The most consecutive rounds for which arriving bytes alone keep a peer from being suspected."""
 
 
 class FailureDetector:
-    """Counts silence, and says whether a verdict would come too early."""
+    """Measures how long each peer has been silent, and decides when to extend the election timeout."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._options = options
@@ -35,25 +37,26 @@ class FailureDetector:
         self._peers = peers
         self._resend_rounds = max(1, int(options.resend_interval_s / options.heartbeat_interval_s))
         self.disks_patience = 1
-        """Twice as much after each candidacy that came to nothing: a new ballot is one more write for slow disks."""
+        """The backoff factor for waiting on promises. It doubles after each failed ballot, to spare slow disks."""
         self._accepted_through = BEFORE_LOG
         self._had_accepted = False
         self._rounds = 0
 
     def on_word(self, peer: Peer) -> None:
-        """It has asked or answered."""
+        """Reset the silence counter of a peer that has sent a heartbeat or a reply."""
         peer.silent_quarters, peer.is_inside_message = 0, False
 
     def on_asked(self, peer: Peer, follows: Ballot, round_heard: int) -> None:
-        """Its heartbeat came, and says at which ballot it votes and hears the proposer."""
+        """Record a peer's heartbeat and the ballot whose leader it follows."""
         self.on_word(peer)
         peer.follows, peer.follows_round = follows, round_heard
 
     def on_answered(self, peer: Peer, answered: int, round_heard: int) -> None:
-        """It has answered the question of a round, however late.
+        """Record a peer's reply to the heartbeat of round ``answered``, however late it is.
 
-        A link keeps order and loses nothing, so all that was sent before has reached it, or it has dropped what was too
-        much for it. Which of the two is seen a while later: a vote waits for a disk.
+        A connection is ordered and reliable, so the peer has received all earlier messages, though it may have dropped
+        some under load. A vote waits for an fsync, so an unanswered message counts as dropped only one resend interval
+        later.
         """
         self.on_word(peer)
         if peer.looked_at_round <= answered <= round_heard:
@@ -61,39 +64,42 @@ class FailureDetector:
             peer.looked_at_round = round_heard + self._resend_rounds
 
     def on_arriving(self, node: NodeId) -> None:
-        """A part of a long message came from ``node``. The next part may take a while: what TCP has lost it sends again
-        after longer and longer pauses."""
+        """Record that part of a large message has arrived from ``node``, which then counts as alive for several rounds.
+
+        The next part can take that long, because TCP retransmits with exponential backoff.
+        """
         if (peer := self._peers.get(node)) is not None:
             peer.arriving_rounds, peer.is_inside_message = self._options.leader_patience_rounds, True
 
     def on_promise(self, peer: Peer, message: Promise) -> None:
-        """It is one long message, whatever it was cut into."""
+        """Treat a Promise that is split into several parts as one large message."""
         if message.piece < message.piece_count - 1:
             self.on_arriving(peer.node)
 
     def expect_disks(self, slowness: int) -> None:
-        """This node's own disk needs that many times as long as it should, and so will the others'."""
+        """Wait ``slowness`` times as long for promises, assuming that peers' disks are as slow as this node's."""
         self.disks_patience = max(self.disks_patience, min(slowness, DISKS_PATIENCE_MAX))
 
     def count_silence(self, quarters: int) -> None:
-        """At the end of a round: tell who was silent all through it, however that round was cut short by suspicion.
+        """Add a finished round, ``quarters`` long, to each peer's silence, and report the peers that stayed silent.
 
-        Rounds count, which this node began itself: being held up or frozen is no reason to think others dead. Inside a
-        long message they count for a quarter: TCP pauses for long there, and a new link would begin it anew.
+        Silence is counted in rounds, not seconds, so a pause of this process does not make peers look dead. During a
+        large message a round counts as a quarter: TCP can stall for long, and reconnecting would restart the message.
         """
         for peer in self._peers.values():
             if peer.is_link_closed:
                 continue
             peer.silent_quarters += 1 if peer.is_inside_message else quarters
-            rounds = peer.silent_quarters // QUARTERS - 1  # but for the one in which it was heard last
+            rounds = peer.silent_quarters // QUARTERS - 1  # exclude the round of the peer's last message
             if rounds > 0:
                 self._outbox.notice(NoticeKind.PEER_SILENT, peer=peer.node, rounds=rounds)
 
     def is_awaited(self, promise: Ballot, accepted_through: Slot, round_heard: int, *, is_standing: bool) -> bool:
-        """Whether whom this node waits for is in the middle of a long message, or behind many; asked once a round.
+        """Return whether to extend the election timeout because the awaited messages are on their way. Call once a
+        round.
 
-        That is the proposer of ``promise``, whose answers wait behind the values that come from it round after round,
-        or who says itself that all is well; or, while this node stands for election, those that have to promise.
+        A follower waits for the proposer of ``promise`` while values keep arriving from it, or while a leader's own
+        heartbeat says that a quorum follows it. A candidate waits for the voters that still have to promise.
         """
         has_accepted, self._accepted_through = accepted_through > self._accepted_through, accepted_through
         is_busy, self._had_accepted = has_accepted and self._had_accepted, has_accepted
@@ -102,7 +108,8 @@ class FailureDetector:
             is_coming = self._is_quorum_coming(promise)
             if not is_coming and self._is_quorum_willing(promise, round_heard):
                 is_coming = True
-                rounds_max = 2 * self._options.leader_patience_rounds * self.disks_patience  # its disk, then theirs
+                # the candidate's fsync, then the voters'
+                rounds_max = 2 * self._options.leader_patience_rounds * self.disks_patience
         elif self.is_anybody_backed(promise, round_heard):
             self._rounds = 0
             return True
@@ -114,10 +121,10 @@ class FailureDetector:
         return is_coming and self._rounds <= rounds_max
 
     def is_anybody_backed(self, promise: Ballot, round_heard: int) -> bool:
-        """Whether somebody leads, or is in the middle of a quorum's promises, by the questions heard in this round.
+        """Return whether a heartbeat of this round came from a leader or a candidate that a quorum supports.
 
-        Its answers may be older than that: they follow on this node's questions, which wait behind the promise that it
-        gave, or behind what clients send there.
+        That node's replies may be older than its heartbeats, because this node's heartbeats can queue behind its
+        Promise or behind client traffic.
         """
         return any(
             peer.follows_round == round_heard and peer.follows.node == peer.node and peer.follows >= promise
@@ -125,7 +132,7 @@ class FailureDetector:
         )
 
     def is_arriving_from(self, promise: Ballot) -> bool:
-        """Whether the proposer of ``promise`` is in the middle of a long message."""
+        """Return whether a large message is arriving from the proposer of ``promise``."""
         peer = self._peers.get(promise.node)
         return peer is not None and peer.arriving_rounds > 0
 
@@ -134,7 +141,7 @@ class FailureDetector:
         return bool(arriving) and self._is_quorum(arriving, promise)
 
     def _is_quorum_willing(self, promise: Ballot, round_heard: int) -> bool:
-        """Whether a quorum lacks only promises of those that answer, may vote, and have promised nobody more."""
+        """Return whether responsive voters that have promised no higher ballot would complete the quorum."""
         willing = {
             peer.node
             for peer in self._peers.voters

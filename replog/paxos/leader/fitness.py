@@ -1,8 +1,8 @@
-"""Fitness: how well this node could lead, by its own room, disk and state machine.
+"""This node's health as a leader: free disk space, fsync latency and the progress of the state machine.
 
-It knows nothing of ballots and peers. What it protects is service: a leader that takes no commands, or takes them and
-can't apply them, ought to leave when another is better (and only then: a cluster that is full everywhere still reads).
-Everything here is a level that is looked at each round, never an event that could be missed.
+A leader that cannot accept or apply commands should transfer leadership, but only to a healthier node: a cluster whose
+disks are all full can still serve reads. Each condition is level-triggered and checked in every heartbeat round, so
+none can be missed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from replog.paxos.shared.pending_writes import PendingWrites
 
 
 class Fitness:
-    """Looks at the age of the oldest write in every turn, and at what was applied in every round."""
+    """Detects a stalled disk (checked every turn) and a stalled state machine (checked every heartbeat round)."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, writes: PendingWrites) -> None:
         self._options = options
@@ -25,16 +25,16 @@ class Fitness:
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
         self.is_disk_stalled = False
-        """The oldest write is older than ``disk_stall_s``."""
+        """Whether the oldest pending log write is older than ``disk_stall_s``."""
         self._stalled_rounds = 0
-        """At the ends of so many rounds it was."""
+        """The number of consecutive rounds that ended with a stalled disk."""
         self._is_applying = False
-        """Whether anybody has said that anything is applied here at all."""
+        """Whether the driver has ever reported an applied position."""
         self._has_progressed = False
         self._rounds_without_progress = 0
 
     def watch_disk(self, oldest_write_age_s: float) -> None:
-        """In each turn while a write is under way."""
+        """Update ``is_disk_stalled``, and report a new stall. Call in each turn while a write is pending."""
         is_stalled = oldest_write_age_s > self._options.disk_stall_s
         if is_stalled and not self.is_disk_stalled:
             self._outbox.notice(NoticeKind.DISK_STALLED, seconds=round(oldest_write_age_s, 3))
@@ -45,7 +45,7 @@ class Fitness:
         self._is_applying = True
 
     def end_round(self) -> None:
-        """A round has passed. Rounds are counted and not seconds: a process that was frozen has missed only one."""
+        """Update the stall counters. They count rounds, not seconds, so a paused process adds only one."""
         self._stalled_rounds = self._stalled_rounds + 1 if self.is_disk_stalled else 0
         applied_through, chosen_through = self._standing.applied_through, self._standing.chosen_through
         if self._has_progressed or not self._is_applying or applied_through >= chosen_through:
@@ -60,40 +60,40 @@ class Fitness:
 
     @property
     def is_applying_stalled(self) -> bool:
-        """Slots wait to be applied, and none was for ``apply_stall_rounds``. Slow is not stalled."""
+        """Whether chosen slots are waiting and none was applied for ``apply_stall_rounds``. Slow progress is no stall."""
         return self._rounds_without_progress >= self._options.apply_stall_rounds
 
     @property
     def is_disk_hanging(self) -> bool:
-        """It is stalled, and the others have had a round to say whether theirs are, too."""
+        """Whether the disk has been stalled for more than a round, long enough for peers to report their own stalls."""
         return self._stalled_rounds > 1
 
     @property
     def is_disk_stuck(self) -> bool:
-        """It has been stalled for so long that nobody should count on it; one that is slow finishes its writes."""
+        """Whether the disk has been stalled for so long that it is presumed dead rather than slow."""
         return self._stalled_rounds > 2 * self._options.leader_patience_rounds
 
     @property
     def is_able(self) -> bool:
-        """Whether clients would be served if this node led."""
+        """Whether this node could serve clients as the leader."""
         return not (self.is_full or self.is_disk_stalled or self.is_applying_stalled)
 
     @property
     def waits_for_disk_alone(self) -> bool:
-        """Whether clients would be served as soon as a write is done; then only a faster disk is better."""
+        """Whether a stalled disk is the only problem. Only a node with a faster disk is then a better leader."""
         return self.is_disk_stalled and not (self.is_full or self.is_applying_stalled)
 
     @property
     def disk_slowness(self) -> int:
-        """1 for a disk that is fast enough, and more by how long its last write took.
+        """A factor that is 1 for a fast disk and grows with the duration of the last log write.
 
-        How long ago that was says nothing: who does not write at the moment seems better than a leader that does.
+        The value does not decay, because an idle node would otherwise look faster than a leader that is writing.
         """
         return 1 + int(2 * self._writes.last_took_s / self._options.disk_stall_s)
 
     @property
     def problem(self) -> str:
-        """What is wrong, for people; empty if nothing is. That it is full is told elsewhere."""
+        """A description of a stalled disk or state machine, or empty. A full disk is reported separately."""
         if self.is_disk_stalled:
             return f"its disk has not finished a write for {self._options.disk_stall_s:g} s"
         if self.is_applying_stalled:

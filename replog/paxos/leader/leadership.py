@@ -1,9 +1,8 @@
-"""Leadership: when this node stands for election, leads, gives way and steps down.
+"""Coordinates the roles when this node becomes a candidate, leads, transfers leadership or steps down.
 
-It owns no fact but when it last asked for another leader. It joins what the election, the proposer, the own acceptor,
-the reads and this node's fitness say, none of which sees the others. What it protects is that a leader is one in every
-respect or in none: proposing and reading begin and end together, and a node whose acceptor has promised another ballot
-proposes no more (P2).
+The election, the proposer, the acceptor, the read index and the health check do not refer to each other; ``Leadership``
+connects them. It ensures that proposing and serving reads start and stop together, and that a node stops proposing once
+its acceptor has promised another ballot (P2).
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ from .election import Election
 from .fitness import Fitness
 
 _CLOCK_ROUNDS = 600
-"""A leader whose clock is astray asks another one to lead at most once in so many rounds."""
+"""A leader with a wrong clock tries to transfer leadership at most once in this many rounds."""
 
 
 class Leadership:
-    """Moves the roles from following to leading and back; what it sends to its own node, the replica handles."""
+    """Moves this node between following and leading. ``Replica`` delivers the messages that it sends to itself."""
 
     def __init__(
         self,
@@ -63,9 +62,9 @@ class Leadership:
 
     @property
     def leader(self) -> NodeId | None:
-        """The node this one follows, itself only while it leads, or None while it knows of none that is alive.
+        """The current leader (this node while it leads), or None if no live leader is known.
 
-        A candidate follows nobody: it has deposed whom it followed. Nor does a leader whose ballot is over (M5).
+        It is also None on a candidate, and on a leader whose ballot has ended with a membership change (M5).
         """
         proposer = self._proposer
         if proposer.is_following:
@@ -79,7 +78,10 @@ class Leadership:
     # --- rounds ---
 
     def tick(self, now_s: float, oldest_write_age_s: float) -> None:
-        """Judge what is due; but nothing, and nobody, before what came while this process was held up has been read."""
+        """Process expired election timers and check the disk.
+
+        If this process was paused, skip both once, so that queued heartbeats are read before any peer is suspected.
+        """
         election = self._election
         if election.has_been_held_up(now_s):
             return
@@ -128,12 +130,12 @@ class Leadership:
             )
 
     def on_heartbeat(self, peer: Peer, message: Heartbeat, time_ms: int) -> None:
-        """Say how this node is."""
+        """Record a member's heartbeat in the failure detector, and reply to it."""
         self._election.hearing.on_asked(peer, message.follows, self._election.round)
         self.answer_heartbeat(peer.node, message, time_ms)
 
     def answer_heartbeat(self, asker: NodeId, message: Heartbeat, time_ms: int) -> None:
-        """What this node says of itself."""
+        """Reply to a heartbeat with this node's ballot, log positions and health."""
         self._outbox.send(
             asker,
             HeartbeatReply(
@@ -158,7 +160,7 @@ class Leadership:
 
     def on_heartbeat_reply(self, peer: Peer, message: HeartbeatReply, now_s: float) -> None:
         if self._election.on_reply(peer, message):
-            self._log_time.on_reply(peer, message.time_ms)  # one that is too late would tell a late clock
+            self._log_time.on_reply(peer, message.time_ms)  # a stale reply would make the clock look slow
         if self._election.is_ready_to_judge:
             self._judge(now_s)
             self.take_over_if_due(now_s)
@@ -183,7 +185,7 @@ class Leadership:
         self._proposer.begin(above.next_for(self._standing.node), Slot(self._standing.chosen_through + 1), now_s)
 
     def on_transfer(self, peer: Peer, message: TransferLeadership, now_s: float) -> None:
-        """A leader asks this node to take over; the word of one that was replaced since is late."""
+        """Start a ballot at the leader's request, unless that leader has been replaced or this node is unfit."""
         is_superseded = message.ballot < self._election.highest_seen and peer.node != self._election.leader
         is_late = message.ballot < self._acceptor.promise or is_superseded
         self._election.note_ballot(message.ballot)
@@ -191,14 +193,14 @@ class Leadership:
             self._take_over(now_s)
 
     def on_leader_heard(self, peer: Peer, ballot: Ballot) -> None:
-        """A message came from the proposer of ``ballot``, which a quorum has promised: no lower one gets anywhere."""
+        """Record a message from the leader of ``ballot``. A candidate with a lower ballot cannot win and gives up."""
         if self._proposer.is_standing and ballot > self._proposer.ballot:
-            self.step_down(f"{node_name(peer.node)} leads at {ballot}")  # it may hear of that in no other way
+            self.step_down(f"{node_name(peer.node)} leads at {ballot}")  # the candidate may never receive a Nack
         if ballot >= self._acceptor.promise and not self._proposer.is_leading:
             self._election.on_leader_heard(peer.node)
 
     def on_promised(self, before: Ballot, now_s: float) -> None:
-        """The own acceptor may have promised somebody else's ballot: then this node's own is over (P2)."""
+        """Step down if this node's acceptor has just promised another node's ballot (P2)."""
         promise = self._acceptor.promise
         if promise == before:
             return
@@ -208,7 +210,7 @@ class Leadership:
         assert promise >= self._proposer.ballot, (promise, self._proposer.ballot)  # P2
 
     def lead_if_ready(self) -> None:
-        """Lead once phase 1 is complete, and what it says is chosen, or anybody has taught, is learned (P4)."""
+        """Start leading once phase 1 is complete and this node has learned every slot known to be chosen (P4)."""
         needed = max(self._proposer.catch_up_through, self._standing.taught_through)
         if self._proposer.role is not Role.CATCHING_UP or self._standing.chosen_through < needed:
             return
@@ -221,34 +223,34 @@ class Leadership:
         self._election.on_leading()
         assert self.leader == self._standing.node, self.leader
 
-    # --- a change of members ---
+    # --- membership changes ---
 
     def on_stopped(self) -> None:
-        """Votes have made a change of members chosen: no read is answered on this ballot's word any more (M5, M13).
+        """Refuse pending reads, because this ballot has chosen a membership change (M5, M13).
 
-        Whoever hears that it is chosen goes on without this leader, so this comes before that word leaves the node.
+        Call this before announcing the change: nodes that learn of it continue without this leader.
         """
         self._reads.refuse_all()
 
     def end_era(self) -> None:
-        """The membership of this node's ballot is over; what waits for a slot stays (M5)."""
+        """End the ballot because its membership has ended. Queued submissions stay for the next ballot (M5)."""
         self._reads.refuse_all()
         self._proposer.end_era()
         self._election.leader = None
 
     def begin_era(self, now_s: float) -> bool:
-        """Stand for election under the new membership at once; False if this node can't."""
+        """Start a ballot under the new membership immediately. Return False if this node cannot lead."""
         if not self._can_lead:
             return False
         self._take_over(now_s)
         return True
 
     def drop_waiting(self, was: Role, reason: str) -> None:
-        """What waited for this node's next ballot: there is none."""
+        """Drop the submissions that were kept for this node's next ballot, because it starts none."""
         self._proposer.drop_waiting(was, reason)
         self._election.on_abandoned()
 
-    # --- giving way ---
+    # --- stepping down ---
 
     def step_down(self, reason: str) -> None:
         self._reads.refuse_all()
@@ -264,9 +266,9 @@ class Leadership:
             self._election.on_abandoned()
 
     def give_way(self) -> None:
-        """A leader that can't serve asks somebody who can to take over, in every round until it is heard.
+        """If this leader cannot serve clients, ask a healthy voter to take over. The request is repeated every round.
 
-        One whose disk hangs does not wait for that: it leaves, if anybody is better.
+        A leader with a hanging disk also steps down without waiting, provided that a better node exists.
         """
         if self._proposer.is_leading and not self._fitness.is_able:
             successor = self._election.best_successor(is_fast=self._fitness.waits_for_disk_alone)
@@ -274,10 +276,10 @@ class Leadership:
                 self.step_down("its disk has not finished a write in time")
 
     def _watch_clock(self, now_s: float) -> None:
-        """A leader whose clock is astray hands over to a voter whose clock is not.
+        """If this leader's clock is wrong, transfer leadership to a voter with a correct clock.
 
-        Log time is a quorum's whoever leads (P11), so this is only worth asking now and then: the other one may not
-        reach a quorum.
+        The attempts are rate limited, because the successor may not reach a quorum, and log time follows the quorum
+        clock under any leader (P11).
         """
         if not self._proposer.is_leading or self._standing.node not in self._log_time.astray:
             return
@@ -288,7 +290,7 @@ class Leadership:
             self.hand_over(successor)
 
     def hand_over(self, target: NodeId | None) -> NoHandOver | None:
-        """Ask ``target`` (None: the most up to date) to take over; returns None, or why it is refused."""
+        """Ask ``target`` (None: the most up-to-date voter) to take over. Return None, or the reason for refusing."""
         node, membership = self._standing.node, self._standing.membership
         if not self._proposer.is_leading:
             return NoHandOver(f"n{node} does not lead")
@@ -311,7 +313,7 @@ class Leadership:
         return None
 
     def tell_leader(self) -> None:
-        """Notice when this node follows somebody else, or nobody."""
+        """Emit a notice if the known leader has changed or was lost."""
         leader = self.leader
         if leader != self._leader_told:
             self._leader_told = leader
@@ -319,7 +321,7 @@ class Leadership:
             self._outbox.notice(NoticeKind.LEADER_CHANGED if facts else NoticeKind.LEADER_LOST, **facts)
 
     def check_invariants(self) -> None:
-        """What holds between two inputs: its own ballot is promised, and only a leader reads and is called one."""
+        """Assert that this node has promised its own ballot, and that only a leader has pending reads."""
         proposer, role = self._proposer, self._proposer.role
         is_leading = proposer.is_leading
         if not proposer.is_following:

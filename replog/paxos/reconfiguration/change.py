@@ -1,9 +1,11 @@
-"""A change of members: what is asked before one is proposed, and what a node does when one is in force.
+"""Proposes membership changes, switches a node to a new membership, and handles messages from non-members.
 
-It owns no fact but who begins anew. A change is a stop-sign: the last value that the old voters choose; from the next
-slot on the new ones do, after an election in place. Rules protected (docs/PROTOCOL.md, "Membership"): a ballot, its
-votes and its reads belong to one membership and end with it (M2, M5, M13); the members it leaves behind are told; and
-who is no member is taught what it missed, and has no voice in anything (M6, M7).
+A change is a stop-sign: the last value that the old voters choose. The new voters choose from the next slot on, after
+an immediate election. Invariants (docs/PROTOCOL.md, "Membership"):
+
+- A ballot, its votes and its reads belong to one membership and end with it (M2, M5, M13).
+- Removed members are notified.
+- A non-member may catch up on the slots that it missed, but takes part in no decision (M6, M7).
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from .preflight import Preflight
 
 
 class MembershipChange:
-    """Moves a node from one membership to the next; told by the replica what was released and who spoke."""
+    """Moves this node from one membership to the next when ``Replica`` releases a membership change."""
 
     def __init__(
         self,
@@ -69,25 +71,25 @@ class MembershipChange:
         self._leadership = leadership
         self._preflight = Preflight(options, standing, peers, proposer, election)
         self._ended: Role | None = None
-        """It led or stood for election until the membership of its ballot ended."""
+        """The role that this node had when a membership change ended its ballot; None once ``go_on`` has run."""
         self._early: tuple[NodeId, Prepare] | None = None
-        """The newest question of a candidate in an era that has not begun here."""
+        """The latest Prepare, with its sender, for a membership that this node has not learned yet."""
 
-    # --- proposing one ---
+    # --- proposing a change ---
 
     def propose(
         self,
         voters: Collection[NodeId],
         learners: Collection[NodeId],
         if_version: int | None,
-        told: Collection[Member],
+        updates: Collection[Member],
         *,
         is_dry_run: bool,
     ) -> NoChange | None:
-        """See ``Replica.change_members``."""
+        """Check and propose a membership change. See ``Replica.change_members``."""
         current = self._standing.membership
         sets = frozenset(voters), frozenset(learners)
-        described = merge_member_info(current.described, told, {*voters, *learners})
+        described = merge_member_info(current.described, updates, {*voters, *learners})
         refusal = self._preflight.refusal(*sets, described, if_version)
         if refusal is not None or is_dry_run:
             return refusal
@@ -97,13 +99,13 @@ class MembershipChange:
         self._proposer.change_members(changed)
         return None
 
-    # --- one is in force ---
+    # --- switching to a new membership ---
 
     def leave(self, membership: Membership, slot: Slot, close: Callable[[Peer], None]) -> None:
-        """``membership`` was released in ``slot``, or stands in a state that was installed there.
+        """End the current membership, because ``membership`` was chosen in ``slot`` or came with a snapshot.
 
-        A leader whose own votes made it chosen, and a candidate, go on under the new membership (``go_on``). A leader
-        that learns it in any other way was deposed: its proposals and votes are dropped (M2).
+        A candidate, or the leader that got the change chosen, continues under the new membership (``go_on``). A leader
+        that learns of the change in any other way has been deposed, and drops its proposals and votes (M2).
         """
         role, is_own = self._proposer.role, self._proposer.is_stopped
         if is_own:
@@ -117,7 +119,7 @@ class MembershipChange:
             close(self._peers[gone])
 
     def enter(self, slot: Slot, now_s: float) -> None:
-        """The membership of ``slot`` is in force. A leader that has no vote in it is not waited for (M5)."""
+        """Start the membership that was chosen in ``slot``. A leader that lost its vote is treated as failed (M5)."""
         membership = self._standing.membership
         self._outbox.store_membership(membership)
         self._peers.follow(membership)
@@ -127,13 +129,13 @@ class MembershipChange:
         self._outbox.notice(NoticeKind.MEMBERSHIP_CHANGED, version=membership.version, slot=slot)
 
     def _tell_last(self, membership: Membership, slot: Slot) -> None:
-        """The last word of the ballot, to both sets: the stop is chosen (M5)."""
+        """Send the ballot's last heartbeat, which tells the old and new members that the change is chosen (M5)."""
         heartbeat = Heartbeat(self._election.round, self._proposer.ballot, slot)
         for node in sorted({*self._peers, *membership.members} - {self._standing.node}):
             self._outbox.send(node, heartbeat)
 
     def go_on(self, now_s: float) -> None:
-        """Once all is adopted that came with it: whoever led or tried to stands for a ballot of the new era (M5)."""
+        """Start a ballot in the new era if this node was leader or candidate (M5). Call after all released slots."""
         if self._ended is None:
             return
         was, self._ended = self._ended, None
@@ -143,25 +145,25 @@ class MembershipChange:
     # --- members that are ahead ---
 
     def keep_early(self, sender: Peer, message: Prepare) -> None:
-        """Its era is not this node's yet: what is missed is asked for, and then the question is answered (M6)."""
+        """Hold a Prepare of a later era, and catch up to that era so that it can be answered (M6)."""
         self._early = sender.node, message
         self._catch_up.on_position(sender, Slot(message.from_slot - 1))
 
     def take_early(self) -> tuple[NodeId, Prepare] | None:
-        """A question that came too early and can be answered: whoever asked would repeat it only after a while."""
+        """Return the held Prepare once its era has begun here. Answering now saves waiting for a retransmission."""
         if self._early is None or self._early[1].ballot.round >= self._standing.rounds_end:
             return None
         early, self._early = self._early, None
         return early if early[0] in self._peers else None
 
-    # --- strangers ---
+    # --- non-members ---
 
     @property
     def is_settled(self) -> bool:
-        """Whether this node leads and the members can do without whoever was removed (M9).
+        """Whether this node leads and the cluster no longer needs any removed member (M9).
 
-        A quorum has followed the membership that counts it. A witness among it can give nobody a state: beside one,
-        whoever keeps the state has to have followed it, too.
+        That is so once a quorum has adopted the current membership. A witness cannot send a snapshot, so if there are
+        witnesses, every full voter must have adopted it too.
         """
         if not self._proposer.is_settled:
             return False
@@ -170,10 +172,10 @@ class MembershipChange:
         return not standing.witnesses or held_by_states(standing, self._peers) >= changed_at
 
     def hear_stranger(self, sender: NodeId, message: Message, now_s: float, time_ms: int) -> Peer | None:
-        """What a node says that is no member here: answered, noted, or left alone; the guest whose word is heard (M6).
+        """Handle a non-member's message. Return its guest record if ``Replica`` should dispatch the message (M6).
 
-        Whoever speaks of a later era is asked what was missed, and whoever may have been removed is taught. Before the
-        first change there is neither.
+        If the message belongs to a later era, this node is behind and catches up from the sender. If the sender may be
+        a removed member, it may catch up from this node. Neither happens before the first membership change.
         """
         standing = self._standing
         match message:
@@ -201,12 +203,12 @@ class MembershipChange:
         return None
 
     def _release(self, sender: NodeId) -> None:
-        """Tell a removed node that it may end, once the new voters can do without it (M9); an id never comes back."""
+        """Tell a removed node that it may exit, once the new voters no longer need it (M9). Ids are never reused."""
         if self.is_settled and sender < self._standing.membership.unused_from:
             self._outbox.send(sender, Removed())
 
     def on_removed(self) -> None:
-        """A leader says so; believed once this node's own log says it, too, for which it is taught (M7)."""
+        """Report this node's removal, but only once its own log confirms the leader's ``Removed`` message (M7)."""
         membership = self._standing.membership
         if self._standing.node not in membership.members:
             self._outbox.notice(NoticeKind.REMOVED, version=membership.version)
@@ -221,14 +223,14 @@ class MembershipChange:
         return guest
 
     def forget_guest(self, guest: Peer, now_s: float) -> None:
-        """Its link is gone, or another one needs its place."""
+        """Drop the record of a non-member that has disconnected or was evicted to make room for another."""
         self._peers.guests.pop(guest.node, None)
         guest.close_link()
         self._catch_up.on_link_closed(guest, now_s)
 
 
 def _known_chosen(message: Prepare | Accept | Confirm) -> Slot:
-    """Up to where its sender says that it knows the log chosen."""
+    """Return the commit position that the message implies for its sender."""
     match message:
         case Prepare():
             return Slot(message.from_slot - 1)

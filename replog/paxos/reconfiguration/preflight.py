@@ -1,8 +1,8 @@
-"""What is refused before a change of members is proposed, and costs nothing (M10).
+"""The checks that a membership change must pass before the leader proposes it (M10).
 
-It knows what the members last said of themselves, and asks nobody. What it lets through and comes to nothing in the end
-is a failure like any other. It protects progress; and beside witnesses that each slot is kept by somebody who is left
-(``retention``).
+The checks use the members' latest heartbeat replies and send no messages, so a change that passes can still fail. They
+protect liveness and, in a cluster with witnesses, ensure that a remaining member keeps every slot
+(``catch_up.retention``).
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peers
 
 NODES_AHEAD_MAX: Final = 1000
-"""So many names may be left out. All below one that is given are used up, and there must always be a next one."""
+"""The most node ids that a change may skip. Skipped ids are used up, and the ids must never run out."""
 
 
 class Preflight:
-    """Looks at a change as its leader can; each refusal has its sentence."""
+    """Validates a requested membership change on the leader."""
 
     def __init__(
         self, options: PaxosOptions, standing: LocalState, peers: Peers, proposer: Proposer, election: Election
@@ -43,7 +43,7 @@ class Preflight:
         described: tuple[Member, ...],
         if_version: int | None,
     ) -> NoChange | None:
-        """Why these may not become the members, or None."""
+        """Return the first reason to refuse this membership, or None if it may be proposed."""
         return (
             self._unable(if_version)
             or self._impossible(voters, learners)
@@ -55,7 +55,7 @@ class Preflight:
         )
 
     def _unable(self, if_version: int | None) -> NoChange | None:
-        """Whatever is asked, it is not asked of this node, or of this membership."""
+        """Refuse if this node is not the leader, or if the membership does not have the expected version."""
         current = self._standing.membership
         if not self._proposer.is_leading:
             return NoChange(Code.NOT_LEADER, f"{node_name(self._standing.node)} does not lead", may_pass=True)
@@ -65,7 +65,7 @@ class Preflight:
         return None
 
     def _impossible(self, voters: frozenset[NodeId], learners: frozenset[NodeId]) -> NoChange | None:
-        """No such members can follow on those in force."""
+        """Refuse an invalid set of members: no voters, a node in two roles, a reused id, or a voter that is new."""
         current = self._standing.membership
         if not voters:
             return NoChange(Code.NO_VOTERS, "a cluster needs at least one voter")
@@ -84,7 +84,7 @@ class Preflight:
         return None
 
     def _stateless(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Without the witnesses the voters have to be a quorum still: else one copy of the state would do for one."""
+        """Refuse to turn a full replica into a witness, or to leave the full voters without a majority of their own."""
         current = self._standing.membership
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
@@ -97,10 +97,10 @@ class Preflight:
         return None
 
     def _misdescribed(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """An incarnation is told once (M7), and of no voter: a wrong one takes its vote for good, and a few of them the
-        quorum that could mend it. Two members can't be reached at one address.
+        """Refuse a duplicate address, a changed incarnation (M7), or a first incarnation for a voter.
 
-        One that is away may have had it: its machine has another node by now, which is to take its place.
+        A wrong incarnation disables a voter permanently, and several would destroy the quorum needed to fix them. The
+        address of an unreachable member may be reused, because its replacement may run on the same machine.
         """
         current = self._standing.membership
         for member in described:
@@ -116,7 +116,7 @@ class Preflight:
         return None
 
     def _is_away(self, node: NodeId) -> bool:
-        """Whether it is a member that is not heard."""
+        """Return whether ``node`` is a member from which there is no heartbeat reply."""
         return node in self._peers and self._peers[node].reply is None
 
     def _untimely(
@@ -132,7 +132,7 @@ class Preflight:
         return None
 
     def _unreached(self, voters: frozenset[NodeId]) -> NoChange | None:
-        """Whether the new voters could go on at once, by what they last said of themselves."""
+        """Refuse unless the new voters could form a quorum immediately, according to their heartbeat replies."""
         newcomers = voters.difference(self._standing.membership.voters)
         abstaining = [one for one in newcomers if self._abstains(one)]
         if abstaining:
@@ -149,11 +149,11 @@ class Preflight:
         return None
 
     def _unkept(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """What a state lacks has to be in the log of each witness (W1), and one that is new has none before its
-        beginning; nor has any for a state that is new.
+        """Refuse a change after which a full voter would be missing slots that a voting witness does not have (W1).
 
-        Logs are kept for a witness from its joining on (W2): it has to have come so far itself before it is counted on,
-        and this leader's barrier is behind that.
+        A new witness has no slots from before it joined, and no witness has kept slots for a new full voter. Logs are
+        retained for a witness only from its joining (W2), so it must reach this leader's barrier, which follows that
+        point, before it may vote.
         """
         witnesses = voters.intersection(member.node for member in described if member.is_witness)
         before = self._standing.membership.voters
@@ -171,7 +171,7 @@ class Preflight:
         return None
 
     def _is_promotable(self, node: NodeId) -> bool:
-        """A learner that is to vote has the log and a state near its end; never "equal", which is never so (M8)."""
+        """Return whether ``node`` is a voter or has nearly caught up. Under load no learner is ever level (M8)."""
         if self._standing.membership.is_voter(node):
             return True
         reply = self._peers[node].reply
@@ -180,7 +180,7 @@ class Preflight:
         return min(reply.chosen_through, reply.applied_through) >= self._near
 
     def _is_fit(self, node: NodeId) -> bool:
-        """It answers, and can vote for what comes next if it has a vote."""
+        """Return whether ``node`` is reachable, healthy and close enough to the end of the log to vote."""
         reply = self._peers[node].reply
         if reply is None or reply.is_full or not self._election.is_reachable(node):
             return False
@@ -188,16 +188,16 @@ class Preflight:
 
     @property
     def _near(self) -> int:
-        """Whoever does not know the log chosen up to here accepts nothing new.
+        """The commit position that a node must have reached to accept new proposals.
 
-        Nor does it learn of the change, without which it has no vote (M6), while it lacks what is gone from the log:
-        first a state has to come, however short the log is.
+        It is at least this log's compaction point. A node below that needs a snapshot before it can learn of the
+        change, and it cannot vote until then (M6).
         """
         standing = self._standing
         return max(standing.chosen_through - self._options.accept_ahead_slots_max, standing.compacted_through)
 
     def _abstains(self, node: NodeId) -> bool:
-        """It has a vote and does not use it, or it is a learner that would not use one."""
+        """Return whether ``node`` is a voter that does not vote, or a learner that would not vote if promoted."""
         if node == self._standing.node:
             return bool(self._standing.abstain_reason)
         reply = self._peers[node].reply

@@ -1,9 +1,12 @@
-"""The acceptor: what this node has promised and accepted.
+"""The Paxos acceptor: handles Prepare and Accept, and holds this node's promise and its unchosen accepted values.
 
-It owns the promise and the acceptances above what is known chosen. It does not know who leads, what is chosen or why
-it is asked. The rules it protects: it never accepts below its promise (P2), it says nothing that is not durable (P1),
-what it reports in phase 1 is everything (P3), and it has no part in a ballot of another era than its own: the promise
-stands above those before, and those after are not for it to judge before it has learned who votes in them (M3, M6).
+Invariants:
+
+- A Promise or an Accepted is sent only after the log write is durable (P1).
+- No value is accepted at a ballot below the promise (P2).
+- A Promise reports every accepted value that is not known to be chosen (P3).
+- The acceptor votes only in ballots of its current era. Its promise is above all earlier eras, and it ignores a later
+  era until it has learned that membership (M3, M6).
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from replog.paxos.watermark import Watermark
 
 
 class Acceptor:
-    """Answers Prepare, Accept and Confirm; an abstaining one (P9, P10) answers none of them."""
+    """Answers Prepare, Accept and Confirm messages, unless this node abstains (P9, P10)."""
 
     def __init__(
         self,
@@ -49,7 +52,7 @@ class Acceptor:
         self.accepted_through = max(self.accepted, default=recovered.chosen_through)
         self.damaged_received_count = 0
         self.time_ms = 0
-        """This node's wall clock, told with each Promise (P11)."""
+        """This node's wall clock, which each Promise carries (P11)."""
         self._acks: dict[tuple[NodeId, Ballot], list[Slot]] = {}
         for record in recovered.accepted:
             assert record.slot > standing.chosen_through, (record.slot, standing.chosen_through)
@@ -60,16 +63,16 @@ class Acceptor:
 
     @property
     def memory(self) -> Watermark:
-        """What this node has, or will have once all that it was asked for is written (P9)."""
+        """This node's watermark, counting writes that are still pending (P9)."""
         return Watermark(self.accepted_through, self.promise, self._standing.incarnation)
 
     def holds(self, slot: Slot) -> bool:
-        """Whether it accepted ``slot`` at the ballot that it follows."""
+        """Return whether this node accepted ``slot`` at the currently promised ballot."""
         held = self.accepted.get(slot)
         return held is not None and held.ballot == self.promise
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
-        """Phase 1b (Paxos Made Simple, section 2.2, phase 1 b)."""
+        """Promise the ballot and report the accepted values, or reject it (Paxos Made Simple, section 2.2, phase 1b)."""
         if not self._may_answer(sender, message.ballot):
             return
         if message.ballot < self.promise:
@@ -80,10 +83,10 @@ class Acceptor:
             self._outbox.send_after_write(sender, piece)  # P1
 
     def on_accept(self, sender: NodeId, message: Accept) -> None:
-        """Phase 2b; a slot known chosen is answered without a write.
+        """Handle an Accept (phase 2b): store the value and queue a vote, or reject a ballot below the promise.
 
-        Its value can't differ if this ballot chooses anything there (P5). If it does differ, this ballot is an old
-        one that can't reach a quorum any more, and writing it would overwrite what is chosen.
+        A slot that is known to be chosen is acknowledged without a write. A ballot that can still choose proposes the
+        same value there (P5). A different value comes from an obsolete ballot and must not overwrite the chosen one.
         """
         if not self._may_answer(sender, message.ballot):
             return
@@ -93,20 +96,20 @@ class Acceptor:
         standing = self._standing
         is_own = sender == standing.node
         if not is_own and message.slot > standing.chosen_through + self._options.accept_ahead_slots_max:
-            return  # bounded memory: the leader sends it again, or this node learns it later
+            return  # bounds memory; the leader resends it, or this node catches up later
         if not is_own and self._checksum(message.value) != message.crc:
             self.damaged_received_count += 1
             return
         is_news = message.slot > standing.taught_through
         if is_news and not is_own and message.slot <= standing.installing_through:
-            return  # P7: never written below a floor that is coming; sent again, it is answered as known chosen
+            return  # P7: a snapshot is about to compact this slot; a resent Accept is acknowledged as chosen
         self._raise_promise(message.ballot)
-        if is_news:  # P8: what is being taught is never written over
+        if is_news:  # P8: never overwrite a value received by catch-up
             self._store(message)
         self._acks.setdefault((sender, message.ballot), []).append(message.slot)
 
     def on_confirm(self, sender: NodeId, message: Confirm) -> None:
-        """Nothing above ``ballot`` is promised here; needs no write, since it promises nothing for later."""
+        """Confirm that no higher ballot is promised here. This needs no write, because it promises nothing."""
         if not self._may_answer(sender, message.ballot):
             return
         if message.ballot < self.promise:
@@ -115,9 +118,9 @@ class Acceptor:
             self._outbox.send(sender, Confirmed(message.ballot, message.round))
 
     def _may_answer(self, sender: NodeId, ballot: Ballot) -> bool:
-        """Whether this node votes in the ballot's era.
+        """Return whether this node may vote in the era of ``ballot``.
 
-        That an era is over, a node says as well that has no vote in the one in force (M6).
+        A node that does not vote still sends a Nack for a ballot of an earlier era (M6).
         """
         standing = self._standing
         if standing.is_voting:
@@ -127,11 +130,11 @@ class Acceptor:
         return False
 
     def on_membership(self) -> None:
-        """Every ballot below the era that has begun is refused from here on; a restart derives the same (M3)."""
+        """Raise the promise above all ballots of earlier eras. A restart derives it again, so no write is needed (M3)."""
         self.promise = max(self.promise, floor_of_era(self._standing.membership.era))
 
     def forget_chosen(self, before: Slot) -> None:
-        """Slots above ``before`` have become known chosen: they are reported by position from here on."""
+        """Drop the newly chosen slots above ``before`` from memory. Promises now cover them by ``chosen_through``."""
         chosen_through = self._standing.chosen_through
         if chosen_through - before <= len(self.accepted):
             for number in range(before + 1, chosen_through + 1):
@@ -142,7 +145,7 @@ class Acceptor:
             self.accepted_through = chosen_through
 
     def send_acks(self) -> None:
-        """Answer this turn's Accepts with one message a run of slots, after the write (P1)."""
+        """Queue one Accepted for each run of consecutive slots of this turn, to be sent after the fsync (P1)."""
         if not self._acks:
             return
         for (sender, ballot), slots in self._acks.items():
@@ -151,7 +154,7 @@ class Acceptor:
         self._acks.clear()
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
+        """Assert that all accepted values are above the commit position and at or below the promise."""
         chosen_through, accepted_through, promise = self._standing.chosen_through, self.accepted_through, self.promise
         assert accepted_through >= chosen_through, (accepted_through, chosen_through)
         for slot, record in self.accepted.items():
@@ -167,7 +170,7 @@ class Acceptor:
     def _store(self, message: Accept) -> None:
         held = self.accepted.get(message.slot)
         if held is not None and held.ballot == message.ballot:
-            assert held.crc == message.crc, (message.slot, message.ballot)  # P5: one value a slot and ballot
+            assert held.crc == message.crc, (message.slot, message.ballot)  # P5: one value per slot and ballot
             return
         assert held is None or held.ballot < message.ballot, (held, message.ballot)
         assert message.ballot == self.promise, (message.ballot, self.promise)  # P2
@@ -178,7 +181,7 @@ class Acceptor:
         self._outbox.store(record)
 
     def _promise_pieces(self, message: Prepare) -> list[Promise]:
-        """Everything accepted that the candidate does not know chosen, in bounded pieces (P3)."""
+        """Return the Promise, split into bounded parts, with every unchosen value that the candidate needs (P3)."""
         standing = self._standing
         above = max(standing.chosen_through, Slot(message.from_slot - 1), BEFORE_LOG)
         reported = [self.accepted[slot] for slot in sorted(self.accepted) if slot > above]
@@ -200,7 +203,7 @@ class Acceptor:
 
 
 def _runs(slots: list[Slot]) -> list[tuple[Slot, Slot]]:
-    """The consecutive runs of ``slots``: [3, 4, 5, 9] -> [(3, 5), (9, 9)]."""
+    """Group ``slots`` into consecutive runs: [3, 4, 5, 9] -> [(3, 5), (9, 9)]."""
     if len(slots) == 1:
         return [(slots[0], slots[0])]
     runs: list[tuple[Slot, Slot]] = []

@@ -1,10 +1,10 @@
-"""Submissions that wait for a slot, within their bounds, and the batches that are cut from them.
+"""The leader's bounded queue of submissions, and the batching of submissions into slots.
 
-It knows nothing of ballots. What it protects is memory, and the promise that what is refused was definitely not done.
+A full queue refuses submissions (backpressure). A refused submission is definitely not applied.
 
-A slot costs the same on every node however much is in it, and clients that are answered together ask again together,
-but not in one moment. So a batch that is small beside the last ones is *held*: until what comes makes it large enough,
-or for ``hold_s``. Where few submissions come at a time, none is; and a lone client that remains after many waits once.
+Each slot has a fixed cost on every node, and clients that were answered together submit again at almost, but not
+exactly, the same time. A batch that is small compared with recent ones is therefore *held* until it is large enough,
+for at most ``hold_s``. Under low load no batch is held, and a single client that remains after a burst waits only once.
 """
 
 from __future__ import annotations
@@ -16,28 +16,28 @@ from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Size
 
 _SMALL = 0.7
-"""A batch with less than this of what the last ones had is small."""
+"""A batch is small if it has less than this fraction of the recent number of submissions per batch."""
 _LARGE_BYTES = 32 * 1024
-"""A batch of so many bytes is large, whatever the last ones were: its commands cost more than its slot."""
+"""A batch of this many bytes is never held, because its commands cost more than its slot."""
 _RECENT = 8
-"""About so many batches are the last ones."""
+"""The approximate number of batches in the moving average of the batch size."""
 
 
 class Batcher:
-    """First come, first served, from the time that this node stands for election until its ballot is over."""
+    """A FIFO queue of submissions. It is open while this node is a candidate or the leader."""
 
     def __init__(self, options: PaxosOptions) -> None:
         self._options = options
         self.queue: deque[bytes] = deque()
-        """The oldest first; changed here only."""
+        """The submissions, oldest first. Only this class modifies the queue."""
         self._bytes = 0
         self.is_open = False
-        """Whether this node leads or tries to: a candidate queues too."""
+        """Whether submissions are accepted, which they are on a leader and on a candidate."""
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
         self._recent = 0.0
         self.held_until_s: float | None = None
-        """A batch is held, and until then at most."""
+        """When the wait of the held batch ends, or None if no batch is held."""
         self.batches_held = 0
 
     def __len__(self) -> int:
@@ -50,9 +50,10 @@ class Batcher:
         ]
 
     def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
-        """Put one submission at the end; one that is refused is definitely not done.
+        """Queue a submission, or return why it is refused. A refused submission is definitely not applied.
 
-        ``frees_room``: it is small and lets go of more, so a disk that is nearly full takes it.
+        ``frees_room`` marks a small submission that frees disk space, which is accepted even if the disk is nearly
+        full.
         """
         if not self.is_open:
             return Refusal.NOT_LEADER
@@ -70,7 +71,7 @@ class Batcher:
         return None
 
     def is_ripe(self, now_s: float) -> bool:
-        """Whether what waits may take a slot now; if not, ask again when more has come, or at ``held_until_s``."""
+        """Return whether to propose a batch now. If not, call again after more submissions, or at ``held_until_s``."""
         count, hold_s = len(self.queue), self._options.hold_s
         if not hold_s or count >= int(self._recent * _SMALL) or self._bytes >= _LARGE_BYTES:
             return True
@@ -80,11 +81,11 @@ class Batcher:
         if now_s < self.held_until_s:
             return False
         if count == 1:
-            self._recent = 0.0  # nobody else is there any more
+            self._recent = 0.0  # the other clients have gone
         return True
 
     def next_batch(self) -> list[bytes]:
-        """The first ones that fit together, at least one."""
+        """Remove and return the oldest submissions that fit in one batch, at least one."""
         assert self.queue, self._bytes
         submissions: list[bytes] = []
         size = 0
@@ -100,7 +101,7 @@ class Batcher:
         return submissions
 
     def close(self) -> int:
-        """The ballot is over: what waits was not done, and nothing more is taken. How many that were."""
+        """Drop all queued submissions and refuse new ones. Return the number dropped."""
         dropped = len(self.queue)
         self.queue.clear()
         self._bytes = 0
@@ -110,7 +111,7 @@ class Batcher:
         return dropped
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
+        """Assert that the byte count matches the queue and that the queue is within its limits."""
         if not self.queue:
             assert self._bytes == 0, self._bytes
             assert self.held_until_s is None, self.held_until_s

@@ -1,11 +1,12 @@
-"""Compares the state machine's running digest with the peers': a machine that is not deterministic is caught here.
+"""Detects a nondeterministic state machine by comparing this node's state digest with its peers'.
 
-It only looks and tells. A node is *odd* when a quorum, itself counted out, holds one other digest at the same slot.
-Where no digest has a majority nobody can say who is right: the node is *contradicted*, and says so for as long as it is
-true.
+This module only emits notices. The node has *diverged* if a quorum of other nodes has one different digest at the same
+slot. If digests differ and none has a majority, the correct one is unknown: the node is *contradicted*, and reports
+that for as long as it lasts.
 
-Digests are chained: who agrees after a slot agreed before it, and who differs after a slot differs ever after, unless
-its state is replaced. So of a peer the first slot counts after which it differs, until it agrees at a later one.
+Digests form a hash chain. Nodes that agree at a slot agreed at all earlier slots, and nodes that differ keep differing
+until one installs a snapshot. So only the first differing slot is kept for each peer, until the peer agrees at a later
+one.
 """
 
 from __future__ import annotations
@@ -22,12 +23,11 @@ _REMEMBERED_MAX = 1024
 
 
 class Contradiction(NamedTuple):
-    """No majority holds this node's digest, and somebody holds another one.
+    """A digest mismatch with some voters, while no majority is known to agree with this node.
 
-    Parameters
-    ----------
-    slot: the first one after which somebody differs.
-    against: the voters whose digests differ.
+    Attributes:
+        slot: The first slot at which a voter's digest differs.
+        against: The voters whose digests differ.
     """
 
     slot: Slot
@@ -35,7 +35,7 @@ class Contradiction(NamedTuple):
 
 
 class Divergence:
-    """The last digests of this node and of its peers, and who contradicts whom."""
+    """Keeps the recent digests of this node and its peers, and compares them."""
 
     def __init__(self, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
         self._outbox = outbox
@@ -48,7 +48,7 @@ class Divergence:
         self._told: Contradiction | None = None
 
     def on_digest(self, slot: Slot, digest: bytes) -> None:
-        """This node's digest after ``slot``; slots must be the same on all nodes (a fixed interval)."""
+        """Record this node's digest after ``slot``. All nodes must report the same slots, at a fixed interval."""
         if slot <= self.own_slot or not digest:
             return
         self.own_slot = slot
@@ -59,14 +59,14 @@ class Divergence:
         self._compare(slot)
 
     def on_state_replaced(self) -> None:
-        """A peer's state stands in the place of this node's: what was said of the old one counts no more."""
+        """Forget this node's digests and mismatches, because a peer's snapshot has replaced its state."""
         self.own_slot, self.own_digest = BEFORE_LOG, b""
         self._own.clear()
         for peer in self._peers.values():
             peer.differs_at = None
 
     def on_peer_digest(self, peer: Peer, slot: Slot, digest: bytes) -> None:
-        """A peer's digest; one that is ahead waits until this node has come to that slot."""
+        """Record a peer's digest. If the peer is ahead, the comparison waits until this node reaches ``slot``."""
         if not digest:
             return
         self._heard.setdefault(slot, {})[peer.node] = digest
@@ -98,7 +98,7 @@ class Divergence:
 
     @property
     def contradiction(self) -> Contradiction | None:
-        """What stands against this node's state while no majority is known to hold it."""
+        """The voters whose digests differ from this node's, or None if there are none or a majority agrees with it."""
         against = [peer for peer in self._peers.voters if peer.differs_at is not None]
         if not against:
             return None
@@ -110,7 +110,7 @@ class Divergence:
 
     @property
     def agreed_through(self) -> Slot:
-        """The last slot after which a quorum of the voters is known to hold this node's digest."""
+        """The last slot at which a quorum is known to have the same digest as this node."""
         membership = self._standing.membership
         needed = membership.quorum_count - membership.is_voter(self._standing.node)
         agreed = sorted((peer.agreed_at for peer in self._peers.voters if peer.differs_at is None), reverse=True)
@@ -124,7 +124,7 @@ class Divergence:
         return peer.differs_at
 
     def judge(self) -> None:
-        """Once a round, when everybody has been heard: a contradiction that is not the one told last is told."""
+        """Emit a notice if the contradiction has changed since the last one. Call at the end of each heartbeat round."""
         found = self.contradiction
         if found is not None and found != self._told:
             differences = {node: self._difference(self._peers[node]) for node in found.against}

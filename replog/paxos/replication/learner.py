@@ -1,9 +1,10 @@
-"""The learner: which slots are chosen, and in which order they leave for the state machine.
+"""The Paxos learner: determines which slots are chosen, and releases them to the state machine.
 
-It owns the records above what is chosen and hands them out in order, without gaps (P7), each durable in this node's own
-log before. It does not vote and does not know how a value came to be chosen. It learns in two ways only: the leader at
-ballot b says "chosen through s" and this node accepted those slots at b (P6); or a peer teaches a value it knows
-chosen (P8). How what is missing is asked for is ``catch_up``'s.
+Slots are released in order, without gaps, and only once they are durable in this node's log (P7). A slot is known to be
+chosen in one of two ways:
+
+- The leader at ballot b reports a commit position that covers the slot, and this node accepted it at b (P6).
+- A peer sends the chosen value during catch-up (P8). ``catch_up.requester`` requests such values.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from replog.paxos.values import decode_membership
 
 
 class Learner:
-    """Learns slots in order; what it finds, the replica writes into the standing."""
+    """Tracks durable records until they are chosen. ``Replica`` copies the resulting positions to ``LocalState``."""
 
     def __init__(
         self,
@@ -48,7 +49,7 @@ class Learner:
         ]
 
     def on_hint(self, ballot: Ballot, chosen_through: Slot) -> None:
-        """The leader at ``ballot`` knows every slot up to ``chosen_through`` chosen (P6)."""
+        """Record that the leader at ``ballot`` reports all slots up to ``chosen_through`` as chosen (P6)."""
         if ballot > self._hint_ballot:
             self._hint_ballot = ballot
             self._hint_through = chosen_through
@@ -56,7 +57,7 @@ class Learner:
             self._hint_through = max(self._hint_through, chosen_through)
 
     def on_durable(self, records: Sequence[AcceptedSlot]) -> None:
-        """These records are in this node's log."""
+        """Record that ``records`` are now durable in this node's log."""
         for record in records:
             if record.slot > self._standing.chosen_through:
                 held = self._durable.get(record.slot)
@@ -64,7 +65,7 @@ class Learner:
                     self._durable[record.slot] = record
 
     def advance(self) -> Slot:
-        """Release every next slot that is both chosen and durable here, in order (P7); the last one is returned."""
+        """Release the next slots that are both chosen and durable here, in order (P7). Return the new commit position."""
         start = through = self._standing.chosen_through
         while (record := self._durable.get(Slot(through + 1))) is not None:
             is_hinted = record.ballot == self._hint_ballot and record.slot <= self._hint_through  # P6
@@ -80,9 +81,10 @@ class Learner:
         return through
 
     def on_learn(self, message: Learn) -> Slot:
-        """Store values known chosen, the next ones in order only; repair damaged ones wherever they are (P8, P10).
+        """Store the chosen values of a catch-up reply that extend the log without a gap or repair a corrupt slot (P8,
+        P10).
 
-        Returns up to where this node is taught with them.
+        Returns the new ``LocalState.taught_through``.
         """
         start = through = self._standing.taught_through
         for record in message.slots:
@@ -100,15 +102,14 @@ class Learner:
                     self._outbox.store_membership(membership)
             self._outbox.store(record)
         if through > start:
-            # Everything up to here is durable once this write is, so the same transaction may say so.
+            # This write makes all slots up to here durable, so it can also store the commit position.
             self._outbox.store_chosen_through(through)
         return through
 
     def on_installed(self) -> None:
-        """A state has moved what is chosen here.
+        """Store the commit position of an installed snapshot, and drop the records that the snapshot covers.
 
-        What was learned above it meanwhile, or is on its way to the disk as a lesson, stays: the log says that it is
-        chosen, or soon will.
+        Records above the snapshot stay, because the log marks them as chosen or is about to.
         """
         chosen_through = self._standing.chosen_through
         self._outbox.store_chosen_through(chosen_through)
@@ -116,7 +117,7 @@ class Learner:
         self._durable = {slot: record for slot, record in self._durable.items() if slot > chosen_through}
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
+        """Assert that only records above the commit position are held."""
         chosen_through, taught_through = self._standing.chosen_through, self._standing.taught_through
         if self._durable:
             assert min(self._durable) > chosen_through, (chosen_through, sorted(self._durable))  # P7

@@ -1,16 +1,15 @@
-"""Log time: what a leader stamps its batches with, steered by the clocks of a quorum of the voters.
+"""Log time: the timestamp that the leader puts on each batch, derived from the wall clocks of a quorum.
 
-It owns what is known of everybody's wall clock and the newest stamp of the log. It does not know who leads, and nothing
-that safety rests on reads it. Rule protected: stamps never fall along the log, whoever made them, and rise above what
-monotonic time allows only if a quorum's clocks say so (P11).
+Timestamps never decrease along the log, even across leaders. They advance faster than monotonic time only if the clocks
+of a quorum agree (P11). The safety of consensus does not depend on them.
 
-A clock is kept as its distance from this node's monotonic one, so it goes on by itself between two words of its owner.
-The *quorum's clock* is the latest time that a quorum of the voters agrees has come. No minority can push it ahead, so
-one clock that is years ahead moves nothing, wherever its node stands; one that is years behind moves nothing either,
-unless the quorum needs it.
+Each peer's clock is stored as an offset from this node's monotonic clock, so it keeps running between heartbeats. The
+*quorum clock* is the latest time that a quorum of voters has reached. A minority cannot push it ahead, so one clock
+that is years ahead has no effect, even on the leader. Neither has a clock that is years behind, unless its node is
+needed for the quorum.
 
-Where log time is ahead of that clock, because an older program or a quorum of wrong clocks once took it there, it goes
-on a tenth slower until the clock has arrived: what a state machine measures by it still ends, and it never goes back.
+Log time can be ahead of the quorum clock, because of an older release or a quorum of wrong clocks. It then runs 10%
+slower (slews) until the clock catches up, so that it never goes back and the state machine's timeouts still expire.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
 _ROUNDS_REMEMBERED = 2
-"""For so many election timeouts what a node said of its clock is gone by."""
+"""The number of election timeouts for which a peer's reported clock stays valid."""
 SLEW = 0.1
-"""How much slower log time goes while it is ahead, and how fast it follows a clock that nobody confirms."""
+"""The slew rate: how much log time slows while it is ahead, and how fast it follows an unconfirmed clock step."""
 
 
 class LogTime:
-    """The voters' clocks, as one node hears them, and the stamp that follows from them."""
+    """Tracks the voters' clocks and computes the next timestamp from them."""
 
     def __init__(
         self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers, now_s: float, time_ms: int
@@ -39,32 +38,31 @@ class LogTime:
         self._standing = standing
         self._peers = peers
         self.astray: frozenset[NodeId] = frozenset()
-        """Whose clocks were further from the quorum's than ``clock_offset_max_s`` in the last two rounds."""
+        """The nodes whose clocks were more than ``clock_offset_max_s`` from the quorum clock in both recent rounds."""
         self._suspected: frozenset[NodeId] = frozenset()
         self._now_s = now_s
         self._time_ms = time_ms
         self._answer_max_s = options.election_timeout_s + options.heartbeat_interval_s
-        """So late an answer still counts: it comes within the round that began one election timeout after its own."""
+        """The longest round trip of a reply whose clock is still used: one election timeout plus one round."""
         self._heard_max_s = _ROUNDS_REMEMBERED * options.election_timeout_s
         self._believed_ms = self._own_lead_ms
-        """The quorum's clock as it was last known. It goes on by itself while too few are heard, and in the hands of a
-        node that is left as the only voter."""
+        """The last known offset of the quorum clock. It stays in use without a quorum, and on a sole voter."""
         self._stamp_ms = 0.0
         self._stamped_at_s = now_s
         self._is_astray_told = False
         self._is_ahead_told = False
 
-    # --- what is heard ---
+    # --- inputs ---
 
     def tick(self, now_s: float, time_ms: int) -> None:
-        """Time passed: ``now_s`` monotonic seconds, ``time_ms`` this node's wall clock."""
+        """Update this node's clocks: ``now_s`` is monotonic time, and ``time_ms`` is wall-clock time."""
         if self._standing.is_lone_voter:
             self._follow(time_ms - now_s * 1000, now_s - self._now_s)
         self._time_ms = time_ms
         self._now_s = now_s
 
     def _follow(self, own_ms: float, elapsed_s: float) -> None:
-        """Nobody can confirm a step of a lone voter's clock: one that is too large is followed slowly."""
+        """Track the clock of a sole voter. No peer can confirm a large step, so such a step is slewed."""
         step_ms = own_ms - self._believed_ms
         if abs(step_ms) > self._offset_max_ms:
             step_max_ms = SLEW * elapsed_s * 1000
@@ -76,37 +74,37 @@ class LogTime:
         return self._time_ms - self._now_s * 1000
 
     def on_clock(self, peer: Peer, time_ms: int) -> None:
-        """A node told its wall clock; one of an older release tells none (0) and counts as agreeing with this one."""
+        """Record a peer's wall clock. An older release sends 0, which counts as agreeing with this node."""
         peer.clock_lead_ms = time_ms - self._now_s * 1000 if time_ms else self._own_lead_ms
         peer.clock_heard_s = self._now_s
         if (lead_ms := self._quorum_lead_ms()) is not None:
             self._believed_ms = lead_ms
 
     def on_reply(self, peer: Peer, time_ms: int) -> None:
-        """It was told with an answer, which may have waited here while this process hung: then it says nothing."""
+        """Record the clock in a heartbeat reply, unless the reply is stale, for example after a process pause."""
         peer.answered_in_s = self._now_s - peer.asked_at_s
         if peer.answered_in_s <= self._answer_max_s:
             self.on_clock(peer, time_ms)
 
     def on_promise(self, peer: Peer, time_ms: int, asked_at_s: float) -> None:
-        """It waited for a write: a reply's is fresher. One that is late, behind much else, says nothing."""
+        """Record the clock in a Promise, unless it is stale or a heartbeat reply, which needs no fsync, gave one."""
         if self._now_s - asked_at_s <= self._answer_max_s and not self.is_known(peer):
             self.on_clock(peer, time_ms)
 
     def is_known(self, peer: Peer) -> bool:
-        """Whether a word of its clock is fresh enough to go by: one that was wrong may have been set right since."""
+        """Return whether the peer's clock reading is recent. An older one is ignored, as the clock may have been set."""
         return self._now_s - peer.clock_heard_s <= self._heard_max_s
 
     def on_stamp(self, stamp_ms: int) -> None:
-        """A batch of the log carries this stamp: no later one may carry less."""
+        """Record the timestamp of a batch in the log. No later batch may have a lower one."""
         if stamp_ms > self._stamp_ms:
             self._stamp_ms = stamp_ms
             self._stamped_at_s = self._now_s
 
-    # --- what follows ---
+    # --- results ---
 
     def next_stamp_ms(self) -> int:
-        """The log time of a batch that is made now."""
+        """Return the timestamp for a batch that is proposed now."""
         stamp_ms = self._current_ms(self._believed_ms)
         assert stamp_ms >= self._stamp_ms, (stamp_ms, self._stamp_ms)  # P11
         self._stamp_ms = stamp_ms
@@ -114,7 +112,7 @@ class LogTime:
         return int(stamp_ms)
 
     def _current_ms(self, lead_ms: float) -> float:
-        """By this lead of the quorum's clock; whoever only asks must change nothing that a stamp follows from."""
+        """Return the current log time for this quorum clock offset, without changing any state."""
         elapsed_ms = (self._now_s - self._stamped_at_s) * 1000
         return max(self._stamp_ms + elapsed_ms * (1 - SLEW), lead_ms + self._now_s * 1000)
 
@@ -130,7 +128,7 @@ class LogTime:
         return known[-count] if len(known) >= count else None
 
     def _far_from(self, lead_ms: float) -> frozenset[NodeId]:
-        """Whose clocks, of those that may be gone by, are too far from this one; this node's own among them."""
+        """Return the nodes, this one included, whose recent clock offsets are too far from ``lead_ms``."""
         far = [self._standing.node] if abs(self._own_lead_ms - lead_ms) > self._offset_max_ms else []
         for peer in self._peers.values():
             if abs(peer.clock_lead_ms - lead_ms) > self._offset_max_ms and self.is_known(peer):
@@ -139,7 +137,7 @@ class LogTime:
 
     @property
     def offset_ms(self) -> int | None:
-        """How far this node's clock is ahead of the quorum's (negative: behind); None while that is not known."""
+        """How far this node's clock is ahead of the quorum clock (negative if behind), or None if that is unknown."""
         lead_ms = self._quorum_lead_ms()
         return None if lead_ms is None else round(self._own_lead_ms - lead_ms)
 
@@ -154,17 +152,18 @@ class LogTime:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether log time has to wait for the clocks for long."""
+        """Whether log time is ahead of the quorum clock by more than ``clock_offset_max_s``."""
         return self.ahead_ms > self._offset_max_ms
 
     def judge(self) -> None:
-        """Once a round: whose clock is astray, this node's own, and log time itself; a change is told.
+        """Check all clocks and log time against the quorum clock, and report changes. Call once per round.
 
-        One round is not enough: where all clocks are set at once, the others' are heard a round later than one's own.
+        A clock counts as wrong only after two rounds. If all clocks are set together, this node sees its own step one
+        round before its peers' steps.
         """
         lead_ms = self._quorum_lead_ms()
         if lead_ms is None:
-            return  # nobody to compare with: what was true last stands
+            return  # no quorum to compare with; keep the last result
         before, self._suspected = self._suspected, self._far_from(lead_ms)
         self.astray = before & self._suspected
         is_astray, is_ahead = self._standing.node in self.astray, self._ahead_of_ms(lead_ms) > self._offset_max_ms

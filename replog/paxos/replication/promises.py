@@ -1,8 +1,7 @@
-"""Phase 1b: what the acceptors of one ballot have promised, piece by piece.
+"""Collects the phase 1b replies of one ballot, and derives what the new leader must propose.
 
-Rules protected: an acceptor counts only when all pieces of one answer have come (P3), and of what a quorum reports the
-acceptance with the highest ballot is taken for each slot (P4), up to the first change of members that may have been
-chosen (M4).
+An acceptor counts only once all parts of its Promise have arrived (P3). For each slot, the reported value with the
+highest ballot wins (P4), up to the first membership change that may have been chosen (M4).
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from replog.paxos.values import decode_membership
 
 @attrs.define(eq=False)
 class _Reported:
-    """One acceptor's Promise, piece by piece."""
+    """The parts of one acceptor's Promise that have arrived so far."""
 
     piece_count: int
     chosen_through: Slot
@@ -32,13 +31,12 @@ class _Reported:
 
 
 class Plan(NamedTuple):
-    """What a new leader proposes first, slot after slot (P4, M4).
+    """The values that a new leader must propose first (P4, M4).
 
-    Parameters
-    ----------
-    values: what was reported, or None for a no-op.
-    has_stop: whether the last one is a change of members: nothing is proposed above it.
-    found_count: slots for which anything was reported.
+    Attributes:
+        values: The reported value for each consecutive slot, or None for a no-op.
+        has_stop: Whether the last value is a membership change, above which nothing may be proposed.
+        found_count: The number of slots for which a value was reported.
     """
 
     values: list[AcceptedSlot | None]
@@ -47,13 +45,13 @@ class Plan(NamedTuple):
 
 
 class Promises:
-    """The answers to one Prepare."""
+    """The replies to one Prepare."""
 
     def __init__(self) -> None:
         self._reported: dict[NodeId, _Reported] = {}
 
     def on_promise(self, sender: NodeId, message: Promise) -> None:
-        """One piece; one of another answer than the last begins anew."""
+        """Add one part of a Promise. A part of a different reply from the same sender discards the earlier parts."""
         reported = self._reported.get(sender)
         if (
             reported is None
@@ -73,15 +71,15 @@ class Promises:
 
     @property
     def complete(self) -> set[NodeId]:
-        """Who has promised, with all that there is to report."""
+        """The nodes whose Promise has arrived completely."""
         return {node for node, reported in self._reported.items() if reported.is_complete}
 
     def chosen_through(self, nodes: set[NodeId]) -> Slot:
-        """The highest position that any of ``nodes`` knows chosen."""
+        """Return the highest commit position that any of ``nodes`` reported."""
         return max(self._reported[node].chosen_through for node in nodes)
 
     def highest(self, *, above: Slot) -> dict[Slot, AcceptedSlot]:
-        """For each slot the acceptance with the highest ballot (Paxos Made Simple, section 2.2, phase 2 a)."""
+        """Return each slot's reported value with the highest ballot (Paxos Made Simple, section 2.2, phase 2a)."""
         found: dict[Slot, AcceptedSlot] = {}
         for reported in self._reported.values():
             if not reported.is_complete:
@@ -93,12 +91,12 @@ class Promises:
         return found
 
     def plan(self, membership: Membership, *, above: Slot) -> Plan:
-        """What follows from the answers for whoever leads under ``membership``.
+        """Return the values that a leader under ``membership`` must propose in the slots after ``above``.
 
-        A change of members stands only if nothing above it is reported at a higher ballot. Else it is void: had it been
-        chosen, that ballot's leader would have found it and proposed nothing above it. A no-op takes its place, and
-        what may be chosen above it stays (Lamport, Malkhi, Zhou, "Stoppable Paxos", MSR-TR-2008-192). Above one that
-        stands nothing that is reported can be chosen.
+        A reported membership change is void if a later slot is reported at a higher ballot: had the change been chosen,
+        that ballot's leader would have found it and proposed nothing above it. A no-op replaces a void change, and the
+        later values stay (Lamport, Malkhi, Zhou, "Stoppable Paxos", MSR-TR-2008-192). A valid change ends the plan,
+        because no value above it can have been chosen.
         """
         found = self.highest(above=above)
         values: list[AcceptedSlot | None] = []

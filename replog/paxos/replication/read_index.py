@@ -1,12 +1,11 @@
-"""Linearizable reads without a log write: one confirmation round shared by all waiting reads.
+"""Linearizable reads without a log write (ReadIndex: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4).
 
-Rule protected: a read is answered from a state that holds everything acknowledged before the read began. The leader
-notes how far it knows the log chosen, *then* asks whether it still leads; a quorum that has promised nothing above
-its ballot says that no later leader had finished phase 1 when they answered (ReadIndex: Ongaro, "Consensus: Bridging
-Theory and Practice", section 6.4).
+A read must see every write that was acknowledged before the read began. The leader first notes its commit position and
+*then* asks the voters to confirm its ballot. If a quorum has promised no higher ballot, no later leader had finished
+phase 1 by then.
 
-A round's reads are fixed when it begins; its number is never used for other reads at the same ballot, so a
-late answer can only confirm reads that were waiting when the question left.
+All waiting reads share one confirmation round. A round's reads are fixed when it starts, and its number is unique
+within the ballot, so a late reply can confirm only reads that began before its request was sent.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from replog.paxos.shared.outbox import Outbox, Size
 
 
 class Reads:
-    """Waiting reads of a leader; at most one round is under way."""
+    """The leader's pending linearizable reads. At most one confirmation round is in flight."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
         self._options = options
@@ -42,7 +41,7 @@ class Reads:
 
     @property
     def is_busy(self) -> bool:
-        """Whether any read is owed an answer."""
+        """Whether any read is queued or waiting for its confirmation."""
         return bool(self._asked or self._waiting)
 
     def sizes(self) -> list[Size]:
@@ -54,7 +53,7 @@ class Reads:
         assert not self._asked, len(self._asked)
         self._ballot = ballot
         self._round = 0
-        self._slot = BEFORE_LOG  # an earlier barrier may have stood above this one
+        self._slot = BEFORE_LOG  # an earlier ballot's barrier may have been above this one's
 
     def read(self, read_id: int) -> Refusal | None:
         if len(self._waiting) + len(self._asked) >= self._options.reads_waiting_max:
@@ -63,12 +62,12 @@ class Reads:
         return None
 
     def begin_round(self, chosen_through: Slot, now_s: float) -> None:
-        """Note how far the log is chosen and ask everybody, for all reads that wait."""
+        """Start a confirmation round at ``chosen_through`` for all queued reads, unless a round is in flight."""
         if self._asked or not self._waiting:
             return
         self._asked, self._waiting = self._waiting, []
         self._asked_at_s = now_s
-        assert chosen_through >= self._slot, (chosen_through, self._slot)  # P5: nothing read before is gone
+        assert chosen_through >= self._slot, (chosen_through, self._slot)  # P5: the read position never goes back
         self._slot = chosen_through
         self._round += 1
         self._votes = set()
@@ -84,13 +83,13 @@ class Reads:
             self._asked = []
 
     def resend(self, now_s: float) -> None:
-        """The same question again to those who have not answered: the round's reads have not changed."""
+        """Resend the current round's Confirm to the voters that have not replied in time."""
         if self._asked and self._asked_at_s <= now_s - self._options.resend_interval_s:
             self._asked_at_s = now_s
             self._ask([voter for voter in self._standing.membership.voters if voter not in self._votes])
 
     def refuse_all(self) -> None:
-        """Leadership is gone: none of these can be answered here."""
+        """Refuse all pending reads, because this node is no longer the leader."""
         self._outbox.reads_refused.extend(self._asked)
         self._outbox.reads_refused.extend(self._waiting)
         self._asked = []

@@ -1,19 +1,12 @@
-"""What this node knows of itself: who it is, who else belongs, whether it votes, and how far it has come.
+"""This node's own state: its identity, the membership, whether it votes, and its log positions.
 
-Each of these facts is kept once, here. The replica alone writes it, through the ``on_...`` doors; the roles hold the
-same record and only read it, so none of them can be behind another. Rules protected: positions only rise, and what is
-chosen is never beyond what is taught (P7, P8); a node that can't trust its memory does not vote (P9, P10); the rounds
-that it may vote in are those of its membership's era (M3, M6).
+All roles share one ``LocalState``, so they cannot disagree. Only ``Replica`` modifies it, through the ``on_...``
+methods. Invariants:
 
-Positions in the log: what a node knows of it only grows as long as the node lives.
-
-A position that went back would make a slot that is known chosen open again, and the next proposal would be written over
-it (P5, P7). So whoever keeps one names it in ``rising``, and a lower one is an error at the place that sets it.
-
-It is asked where a position is written and not where it is read: a role reads them for every message, and a descriptor
-that looks at both would take a hundred times as long as a plain attribute.
-
-Never: be set back.
+- Log positions never decrease, and ``chosen_through`` never exceeds ``taught_through`` (P7, P8). A decrease would
+  reopen a chosen slot and let a proposal overwrite it (P5).
+- A node that cannot trust its disk does not vote (P9, P10).
+- A node votes only in the ballots of its membership's era (M3, M6).
 """
 
 from __future__ import annotations
@@ -30,7 +23,11 @@ _set = object.__setattr__
 
 
 class Monotonic:
-    """Base of what keeps positions; those in ``rising`` are never set back."""
+    """A base class that asserts that the attributes named in ``rising`` never decrease.
+
+    It checks in ``__setattr__`` because the roles read these attributes for every message, and reading through a
+    descriptor would be a hundred times slower.
+    """
 
     rising: ClassVar[frozenset[str]]
 
@@ -42,7 +39,7 @@ class Monotonic:
 
 
 class LocalState(Monotonic):
-    """One node's own facts; read by every role, written by ``Replica``."""
+    """This node's identity, membership and log positions. Every role reads it, and only ``Replica`` writes it."""
 
     rising = frozenset({"chosen_through", "taught_through", "compacted_through", "applied_through"})
 
@@ -55,36 +52,37 @@ class LocalState(Monotonic):
         """The peers that this node must ask whether it was reformatted before it votes (P9)."""
         self._follow(recovered.membership)
         self.changed_at = BEFORE_LOG
-        """The slot of the membership in force, or a later one that a state stood at; unknown after a start."""
+        """The slot of the current membership, or of the snapshot that brought it. Zero (unknown) after a restart."""
         self.damaged = frozenset(recovered.damaged_chosen)
-        """Slots up to ``chosen_through`` whose records are damaged here (P10)."""
+        """The chosen slots whose log records are corrupt on this node (P10)."""
         self.chosen_through = recovered.chosen_through
-        """Every slot up to here is known chosen and was durable here."""
+        """The commit position: all slots up to here are known to be chosen and were durable on this node."""
         self.taught_through = recovered.chosen_through
-        """Known chosen, and durable here once every write asked for is."""
+        """Like ``chosen_through``, but including slots from catch-up whose log writes are still pending."""
         self.installing_through = BEFORE_LOG
-        """A whole state up to here is being installed: all of it is chosen, and about to leave the log."""
+        """The slot of a fully received snapshot that is being installed. The log is about to be compacted up to here.
+        """
         self.compacted_through = recovered.compacted_through
         self.applied_through = BEFORE_LOG
-        """How far the state machine has come: what it has applied, it does not need from the log."""
+        """The last slot that the state machine has applied."""
 
     def _follow(self, membership: Membership) -> None:
         self.membership = membership
         self.rounds_begin = membership.era * ERA_ROUNDS
-        """Ballots of rounds below this belong to memberships before the one in force."""
+        """The first ballot round of the current membership. Lower rounds belong to earlier memberships."""
         self.rounds_end = self.rounds_begin + ERA_ROUNDS
-        """Ballots of this round and above belong to a membership that is not released here yet."""
+        """The first ballot round of the next membership, which this node has not learned yet."""
         self.is_lone_voter = membership.voters == (self.node,)
         self.witnesses = frozenset(membership.witnesses)
-        """Members that keep the log and no state (``retention``)."""
+        """The members that store the log but no state (see ``catch_up.retention``)."""
         self.is_witness = self.node in self.witnesses
         self.abstain_reason = self._damaged_reason or self._foreign_reason
-        """Empty, or why this node does not vote (P9, P10, M7)."""
+        """Why this node abstains from voting, or empty if it does not (P9, P10, M7)."""
         self.is_voting = self._may_vote
 
     @property
     def _foreign_reason(self) -> str:
-        """M7: whose directory counts, the log says; a node must not answer for another one's promises."""
+        """Why this node must abstain if the log names another data directory for it, whose promises it lacks (M7)."""
         known = self.membership.described_as(self.node).incarnation
         if not known or not self.incarnation or known == self.incarnation:
             return ""
@@ -97,11 +95,11 @@ class LocalState(Monotonic):
 
     @property
     def may_lead(self) -> bool:
-        """Whether it votes, and keeps the state that a leader serves from."""
+        """Whether this node may lead: it votes and is not a witness."""
         return self.is_voting and not self.is_witness
 
     def check_invariants(self) -> None:
-        """What holds between two inputs."""
+        """Assert that the log positions are in order and that ``is_voting`` is up to date."""
         chosen_through = self.chosen_through
         assert self.compacted_through <= chosen_through, (self.compacted_through, chosen_through)  # P7
         assert chosen_through <= self.taught_through, (chosen_through, self.taught_through)  # P8
@@ -110,7 +108,7 @@ class LocalState(Monotonic):
             assert self.compacted_through <= slot <= chosen_through, self.damaged
 
     def on_doubted(self, *, is_doubted: bool) -> None:
-        """Others may remember more of this node than it has; unlike what makes it abstain, that may pass (P9)."""
+        """Suspend or resume voting while a disk rollback is suspected. Unlike abstaining, this is temporary (P9)."""
         self._is_doubted = is_doubted
         self.is_voting = self._may_vote
 
@@ -140,29 +138,29 @@ class LocalState(Monotonic):
         self.applied_through = through
 
     def on_compacted(self, through: Slot) -> None:
-        """What is gone can't be damaged any more."""
+        """Advance the compaction point, and forget the corrupt slots that it covers."""
         self.compacted_through = max(self.compacted_through, through)
         if self.damaged:
             self.damaged = frozenset(slot for slot in self.damaged if slot > through)
 
     def on_installing(self, through: Slot) -> None:
-        """A state is whole and about to be installed, or (``BEFORE_LOG``) none is any more."""
+        """Record that a snapshot at ``through`` is about to be installed. ``BEFORE_LOG`` clears the mark."""
         self.installing_through = through
 
     def on_installed(self, through: Slot) -> None:
-        """A state stands at ``through``: everything up to it is chosen, applied and gone from the log."""
+        """Record an installed snapshot: all slots up to ``through`` are chosen, applied and compacted."""
         self.installing_through = BEFORE_LOG
         self.applied_through = max(self.applied_through, through)
         self.on_chosen(max(self.chosen_through, through))
         self.on_compacted(through)
 
     def on_damaged(self, slot: Slot) -> None:
-        """Only a slot that is here can be damaged."""
+        """Mark ``slot`` as corrupt if it is chosen and not compacted."""
         if self.compacted_through < slot <= self.chosen_through:
             self.damaged |= {slot}
 
     def on_stored(self, records: Sequence[AcceptedSlot]) -> Sequence[Slot]:
-        """These are durable; returns whose damage that has repaired."""
+        """Record that ``records`` are durable. Return the corrupt slots that they repaired."""
         if not self.damaged:
             return ()
         repaired = self.damaged.intersection(record.slot for record in records)

@@ -1,7 +1,7 @@
-"""What one turn has gathered so far; the roles write into it, ``Replica.take_effects`` empties it.
+"""Collects the effects of one turn. The roles add to the outbox, and ``Replica.take_effects`` empties it.
 
-It knows nothing of the protocol. It keeps one promise: what rests on a write is never handed out before that
-write (P1). A message to the node itself takes the same road as one to a peer, but never leaves the core.
+A message that depends on a log write is never released before that write is durable (P1). A node's messages to itself
+follow the same rule, but never leave the core.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from replog.paxos.messages import AcceptedSlot, Message, Outbound
 
 
 class Size(msgspec.Struct, frozen=True, gc=False):
-    """How much of something a role keeps in memory, and how much that may ever be."""
+    """The current size and the limit of one in-memory collection."""
 
     what: str
     count: int
@@ -35,15 +35,15 @@ class Size(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outbox:
-    """The gathered effects of one turn, mutable, reused turn after turn."""
+    """A mutable buffer for the effects of the current turn."""
 
     def __init__(self, node: NodeId, membership_version: int = 0) -> None:
         self.node = node
         self._membership_version = membership_version
         self.local: deque[Message] = deque()
-        """Messages to oneself that rest on nothing; the replica handles them before the turn ends."""
+        """This node's messages to itself that depend on no write. ``Replica`` handles them before the turn ends."""
         self.chosen_through: Slot | None = None
-        """Waits for a write to go with, over turns that have none."""
+        """A commit position to store with the next log write. It is kept across turns that have no write."""
         self.clear()
 
     def clear(self) -> None:
@@ -61,18 +61,18 @@ class Outbox:
         self.notices: list[Notice] = []
 
     def send(self, target: NodeId, message: Message) -> None:
-        """Send something that promises nothing; to oneself it arrives within the turn."""
+        """Queue a message that depends on no write. A message to this node itself is delivered in the same turn."""
         if target == self.node:
             self.local.append(message)
         else:
             self.sends.append(Outbound(target, message))
 
     def send_after_write(self, target: NodeId, message: Message) -> None:
-        """Send once everything written up to and in this turn is durable (P1)."""
+        """Queue a message to be sent once all writes up to and including this turn's are durable (P1)."""
         self.after_write.append(Outbound(target, message))
 
     def take_own(self) -> list[Message]:
-        """What this node says to itself once everything is durable; nothing, while this turn has something to write."""
+        """Remove and return this node's after-write messages to itself, unless this turn has something to write."""
         if self.needs_write():
             return []
         own = [outbound.message for outbound in self.after_write if outbound.target == self.node]
@@ -91,7 +91,7 @@ class Outbox:
         self.chosen_through = max(self.chosen_through or chosen_through, chosen_through)
 
     def store_membership(self, membership: Membership) -> None:
-        """Remember it, if it is newer than all before, with what says that its slot is chosen or soon after it."""
+        """Add a chosen membership to this turn's write, if it is newer than all that were stored before."""
         if membership.version > self._membership_version:
             self._membership_version = membership.version
             self.membership = membership
@@ -100,8 +100,8 @@ class Outbox:
         self.notices.append(Notice(kind, facts))
 
     def take(self, ticket: int, write: LogWrite | None, after_write: list[Outbound], deadline_s: float) -> Effects:
-        """All of it as one value; the next turn begins with nothing."""
-        effects = Effects(  # by position: twelve names take longer than the rest of this
+        """Return the collected effects and clear the outbox."""
+        effects = Effects(  # positional, because twelve keyword arguments would dominate this method's time
             ticket,
             self.sends,
             write,
@@ -120,7 +120,7 @@ class Outbox:
 
     @property
     def is_empty(self) -> bool:
-        """Whether a turn would hand out nothing; a new chosen_through alone waits for the next write."""
+        """Whether there are no effects to return. A new commit position alone does not count."""
         return not (
             self.sends
             or self.release
@@ -135,7 +135,7 @@ class Outbox:
         )
 
     def needs_write(self) -> bool:
-        """A new chosen_through alone is only a hint and waits for the next write."""
+        """Return whether this turn needs a log write. A new commit position alone waits for the next write."""
         return bool(self.records) or self.promise is not None or self.membership is not None
 
     def take_write(self) -> LogWrite:

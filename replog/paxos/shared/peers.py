@@ -1,10 +1,10 @@
-"""The other members, one record each: everything any role keeps of a peer stands in it.
+"""This node's knowledge of the other members: one ``Peer`` record each, shared by all roles.
 
-It knows nothing of the protocol. What it protects is that a member that goes leaves nothing behind, and that what
-rests on a link ends with the link: each of the two is one function.
+With all per-peer state in one record, one method clears it on disconnection (``Peer.close_link``) and one on removal
+(``Peers.forget``).
 
-A *guest* is a node that is no member here while a membership is being learned, by it or by this node: it may teach and
-be taught, and has no voice in anything (M6).
+A *guest* is a non-member that has not learned the current membership yet, or whose membership this node has not learned
+yet. A guest may take part in catch-up, in either direction, but in no decision (M6).
 """
 
 from __future__ import annotations
@@ -20,151 +20,155 @@ from replog.paxos.messages import HeartbeatReply
 from replog.paxos.watermark import NO_MEMORY, Watermark
 
 GUESTS_MAX = 16
-"""Nodes that are no members and are heard at once; the one that was heard first is forgotten first."""
+"""The most non-members that are tracked at a time. The oldest record is evicted first."""
 
 
 @attrs.define(eq=False)
 class Peer:
-    """What this node keeps of another member; each field is written by the role that is named."""
+    """This node's state for one peer. Each field's description names the class that sets it."""
 
     node: Final[NodeId]
     is_voter: bool = False
     is_witness: bool = False
-    """It keeps the log and no state."""
+    """Whether the peer stores the log but no state."""
     is_link_closed: bool = False
-    """A link that was never opened is not known closed. Replica."""
+    """Whether the connection is known to be closed; False before the first connection. Set by Replica."""
 
     reply: HeartbeatReply | None = None
-    """Its newest answer that counts. Election."""
+    """The peer's latest valid heartbeat reply. Set by Election."""
     heard_round: int = -1
-    """In which round of this node's that came. Election."""
+    """This node's heartbeat round in which ``reply`` arrived. Set by Election."""
     asked_at_s: float = 0.0
-    """When the question of that answer left. Election."""
+    """When the heartbeat that ``reply`` answers was sent. Set by Election."""
     answered_in_s: float = 0.0
-    """How long the answer took. LogTime."""
+    """The round-trip time of ``reply``. Set by LogTime."""
     silent_quarters: int = 0
-    """Quarters of this node's rounds, as they ended, since it asked or answered. Hearing."""
+    """The time since the peer's last heartbeat or reply, in quarter rounds. Set by FailureDetector."""
     asked_round: int = 0
-    """The last round in which it was asked. Election."""
+    """The last round in which the peer was sent a heartbeat. Set by Election."""
     taken_before: int = 0
-    """It has answered the question of this round: all that was sent before has come, or was dropped. Hearing."""
+    """A round whose heartbeat the peer answered, so it has received all earlier messages. Set by FailureDetector."""
     dropped_before: int = 0
-    """The same of a while ago: what was sent before and is not answered yet was dropped. Hearing."""
+    """The previous ``taken_before``. Older messages that are still unanswered were dropped. Set by FailureDetector."""
     looked_at_round: int = 0
-    """The answer of this round moves both on. Hearing."""
+    """The round whose reply next advances ``taken_before`` and ``dropped_before``. Set by FailureDetector."""
     arriving_rounds: int = 0
-    """For so many rounds more it counts as heard, in the middle of a long message. Hearing."""
+    """The rounds for which the peer still counts as alive because a large message is arriving. Set by FailureDetector.
+    """
     is_inside_message: bool = False
-    """A part of a long message has come from it, and neither a question nor an answer since. Hearing."""
+    """Whether part of a large message has arrived since the peer's last heartbeat or reply. Set by FailureDetector."""
     follows: Ballot = BALLOT_ZERO
-    """The ballot at which it votes and hears the proposer, as it said when it asked last. Hearing."""
+    """The ballot whose leader the peer follows, according to its last heartbeat. Set by FailureDetector."""
     follows_round: int = -1
-    """In which round of this node's that came. Hearing."""
+    """This node's heartbeat round in which ``follows`` arrived. Set by FailureDetector."""
 
     chosen_through: Slot = BEFORE_LOG
-    """How far it has said to know the log chosen. CatchUp."""
+    """The highest commit position that the peer has reported. Set by CatchUp."""
     compacted_through: Slot = BEFORE_LOG
     applied_through: Slot | None = None
-    """Where its state stood by its newest answer; None: it has not answered yet. Election."""
+    """The peer's applied position in its latest reply, or None before the first reply. Set by Election."""
     held_through: Slot = BEFORE_LOG
-    """Up to here its log or its state has everything, durably, as it said itself. Election."""
+    """The last slot up to which the peer has reported a durable log or state. Set by Election."""
     promised: Ballot = BALLOT_ZERO
-    """The highest ballot that it promised to this node, or voted at. Proposer."""
+    """The highest ballot of this node that the peer has promised or voted at. Set by Proposer."""
     voted_through: Slot = BEFORE_LOG
-    """The highest slot that it voted for, when this node proposed it. Proposer."""
+    """The highest slot proposed by this node that the peer has voted for. Set by Proposer."""
     heard_before: Slot = BEFORE_LOG
-    """How far its log went, by its own words, when the newest link to it began. Replica."""
+    """The highest slot that the peer had reported having when the current connection opened. Set by Replica."""
     is_silent: bool = False
-    """It let a question or a transfer go unanswered. CatchUp."""
+    """Whether a catch-up request or snapshot transfer to the peer timed out. Set by CatchUp."""
     questioned_round: int = 0
-    """``asked_round`` when the last question of what is missing here left. CatchUp."""
+    """The value of ``asked_round`` when the last catch-up request was sent to the peer. Set by CatchUp."""
     lacks: set[Slot] = attrs.field(factory=set)
-    """Slots about which it had to answer with nothing: they are damaged there too. CatchUp."""
+    """The requested slots that the peer could not send because they are corrupt there too. Set by CatchUp."""
     is_read_for: bool = False
-    """A piece of the log is being read for it. Teacher."""
+    """Whether a log read for the peer is in flight. Set by CatchUpResponder."""
     awaits: Slot = BEFORE_LOG
-    """The slot that it is to be told as soon as that is chosen. Teacher."""
+    """The slot to send to the peer as soon as it is chosen. Set by CatchUpResponder."""
 
     in_flight: dict[Slot, tuple[int, int]] = attrs.field(factory=dict)
-    """Accepts that it has not answered, the oldest first: their bytes, and ``asked_round`` when they left. Proposer."""
+    """The size and the sending round of each unacknowledged Accept, by slot, oldest first. Set by Inflight."""
     in_flight_bytes: int = 0
     is_withheld_from: bool = False
-    """It was not sent a proposal because too much was unanswered; it gets it with its next answer. Proposer."""
+    """Whether flow control held back an Accept, which is sent after the peer's next vote. Set by Inflight."""
 
     clock_lead_ms: float = 0.0
-    """By how much its clock is ahead of this node's monotonic one. LogTime."""
+    """The peer's wall clock minus this node's monotonic clock. Set by LogTime."""
     clock_heard_s: float = -math.inf
 
     agreed_at: Slot = BEFORE_LOG
-    """The last slot after which its digest was this node's. Divergence."""
+    """The last slot at which the peer's digest matched this node's. Set by Divergence."""
     differs_at: tuple[Slot, bytes, bytes] | None = None
-    """The first slot after which it was not, this node's digest, and its own. Divergence."""
+    """The first slot at which the digests differed, this node's digest, and the peer's. Set by Divergence."""
 
     def is_without(self, slot: Slot) -> bool:
-        """Whether its log can't give ``slot`` any more, as it said itself."""
+        """Return whether the peer has reported that ``slot`` is compacted or unreadable in its log."""
         return slot <= self.compacted_through or slot in self.lacks
 
     @property
     def is_answer_arriving(self) -> bool:
-        """Whether a long message is coming from it that is the answer to the last question, or what that waits behind;
-        not where its later answers show that it was dropped."""
+        """Whether a large message is arriving that may be, or may be delaying, the reply to the last catch-up request."""
         return self.arriving_rounds > 0 and self.questioned_round >= self.dropped_before
 
     def is_receiving(self, sent_in: int) -> bool:
-        """Whether what was sent to it in that round, ``asked_round``, may still be on its way."""
+        """Return whether a message that was sent to the peer in heartbeat round ``sent_in`` may still be in transit."""
         return not self.is_link_closed and self.taken_before <= sent_in
 
     def fitness_as_source(self) -> tuple[bool, Slot, NodeId]:
-        """Whose state is best to fetch: who applies nothing, because of a full disk perhaps, may not give it away."""
+        """Return the peer's rank as a snapshot source. A peer that stopped applying may be unable to send a snapshot."""
         return (not self.is_silent, self.applied_through or BEFORE_LOG, self.node)
 
     def remembered(self, incarnation: bytes) -> Watermark:
-        """What it has, durably, by its own words."""
+        """Return the log position and promise that the peer has reported as durable."""
         return Watermark(max(self.held_through, self.voted_through), self.promised, incarnation)
 
     def begin_round(self, round_begun: int) -> None:
-        """It is asked how it is."""
+        """Record that the peer is sent the heartbeat of a new round."""
         self.asked_round = round_begun
         if self.arriving_rounds:
             self.arriving_rounds -= 1
 
     def is_led_by(self, ballot: Ballot, round_heard: int) -> bool:
-        """Whether it has said so in this round: in its answer, or in a question, which waits behind less than that."""
+        """Return whether the peer's reply in this round, or else its own heartbeat, says that it follows ``ballot``."""
         if self.reply is not None and self.heard_round == round_heard:
             return self.reply.promise == ballot and self.reply.is_voting
         return self.follows == ballot and self.follows_round == round_heard
 
     def is_heard(self, *, since: int) -> bool:
-        """Whether it has asked or answered in that round or later, over the link that is open, or is in the middle of a
-        long message. Who only asks may have this node's questions behind one; who never gets them says so itself."""
+        """Return whether the peer sent a heartbeat or a reply in round ``since`` or later, or is sending a large
+        message.
+
+        A heartbeat alone is enough, because this node's heartbeats to the peer may be queued behind a large message. A
+        peer that never receives them reports that itself.
+        """
         has_answered = self.reply is not None and self.heard_round >= since
         return has_answered or self.follows_round >= since or self.arriving_rounds > 0
 
     def hear(self, reply: HeartbeatReply, round_heard: int, *, asked_at_s: float) -> None:
-        """It has said how it is."""
+        """Record the peer's heartbeat reply."""
         self.reply, self.heard_round, self.asked_at_s = reply, round_heard, asked_at_s
         self.applied_through = reply.applied_through
         self.held_through = max(self.held_through, reply.chosen_through)
 
     def land(self, slots: list[Slot]) -> None:
-        """Accepts for these are not under way to it any more."""
+        """Remove the Accepts for ``slots`` from the peer's in-flight window."""
         for slot in slots:
             self.in_flight_bytes -= self.in_flight.pop(slot)[0]
 
     def open_link(self) -> None:
-        """It is there."""
+        """Record that a connection to the peer has opened."""
         self.is_link_closed = False
         self.silent_quarters = 0
         self.heard_before = max(self.held_through, self.voted_through)
 
     def end_flight(self) -> None:
-        """What was sent to it and not answered is given up."""
+        """Forget all unacknowledged Accepts to the peer."""
         self.in_flight.clear()
         self.in_flight_bytes = 0
         self.is_withheld_from = False
 
     def close_link(self) -> None:
-        """It may be dead: nothing is under way to it or for it, and what it last said of itself counts no more."""
+        """Record a disconnection. The peer may be dead, so forget its last status and everything in flight."""
         self.is_link_closed = True
         self.silent_quarters = self.arriving_rounds = 0
         self.is_inside_message = False
@@ -176,7 +180,7 @@ class Peer:
 
 
 class Peers(dict[NodeId, Peer]):
-    """All members but this node, ascending; a dictionary, since it is asked for every message."""
+    """The other members by id, ascending. It subclasses ``dict`` for speed, since every message needs a lookup."""
 
     def __init__(self, node: NodeId, membership: Membership) -> None:
         super().__init__()
@@ -184,14 +188,14 @@ class Peers(dict[NodeId, Peer]):
         self.voters: tuple[Peer, ...] = ()
         self.guests: dict[NodeId, Peer] = {}
         self.decisive = node
-        """Whose vote made slots chosen last that were proposed here; nothing follows from it. Proposer."""
+        """The voter that last completed a quorum for this node's proposals. It affects no decision. Set by Inflight."""
         self._checked_for: Membership | None = None
         self._others_wanted: list[NodeId] = []
         self._voters_checked: tuple[Peer, ...] = ()
         self.follow(membership)
 
     def follow(self, membership: Membership) -> None:
-        """These are the members: new ones begin with nothing known, those that are gone are forgotten."""
+        """Adopt ``membership``: add records for new members, and drop those of removed members."""
         for gone in self.keys() - membership.members:
             self.forget(gone)
         known = [
@@ -211,11 +215,11 @@ class Peers(dict[NodeId, Peer]):
 
     @property
     def all_heard(self) -> list[Peer]:
-        """The other members, and the guests behind them."""
+        """All other members, followed by the tracked non-members."""
         return [*self.values(), *self.guests.values()]
 
     def welcome(self, node: NodeId) -> tuple[Peer, Peer | None]:
-        """The record of a guest, and that of one that had to go for it."""
+        """Return the record of a non-member, created if needed, and the record that was evicted for it, if any."""
         assert node not in self, node
         assert node != self._node, node
         gone = None
@@ -226,38 +230,38 @@ class Peers(dict[NodeId, Peer]):
         return self.guests[node], gone
 
     def remembered(self, node: NodeId, incarnation: bytes) -> Watermark:
-        """What a member has, by its own words; of anybody else nothing is remembered.
+        """Return the watermark that ``node`` has reported, or an empty one for a non-member.
 
-        ``incarnation``: under which it is let in.
+        ``incarnation`` is the data directory id under which the node was admitted.
         """
         return self[node].remembered(incarnation) if node in self else NO_MEMORY
 
     def forget_lacking(self) -> None:
-        """Whoever had to answer with nothing may have it now."""
+        """Forget which slots peers could not send, since they may have repaired them by now."""
         for peer in self.all_heard:
             peer.lacks.clear()
 
     def keep_lacking(self, above: Slot, damaged: frozenset[Slot]) -> None:
-        """Only of these slots is it remembered who lacks them."""
+        """Trim each peer's ``lacks`` to the slots that this node still needs: those after ``above`` or in ``damaged``."""
         for peer in self.all_heard:
             if peer.lacks:
                 peer.lacks = {slot for slot in peer.lacks if slot > above or slot in damaged}
 
     def ahead(self, slot: Slot) -> list[Peer]:
-        """Who knows ``slot`` chosen, and is not known to be gone."""
+        """Return the peers that know ``slot`` to be chosen and are not disconnected."""
         return [peer for peer in self.all_heard if peer.chosen_through >= slot and not peer.is_link_closed]
 
     def answering(self, slot: Slot) -> list[Peer]:
-        """Of those, who has answered a heartbeat in this round or the one before."""
+        """Return the peers of ``ahead(slot)`` that answered a heartbeat in this round or the previous one."""
         return [peer for peer in self.ahead(slot) if peer.reply and peer.heard_round >= peer.asked_round - 1]
 
     def are_without(self, slot: Slot) -> bool:
-        """Whether no other member's log can give ``slot`` any more (P10)."""
+        """Return whether ``slot`` is compacted or unreadable in the logs of all other members (P10)."""
         return all(peer.is_without(slot) for peer in self.values())
 
     def check_invariants(self, membership: Membership) -> None:
-        """What holds between two inputs: exactly the other members are known, and who of them votes."""
-        if self._checked_for is not membership or self._voters_checked is not self.voters:  # neither can be changed
+        """Assert that the records and the list of voters match ``membership``."""
+        if self._checked_for is not membership or self._voters_checked is not self.voters:  # both are immutable
             others = [node for node in membership.members if node != self._node]
             voters = [node for node in others if membership.is_voter(node)]
             assert [peer.node for peer in self.voters] == voters, (self.voters, membership)
@@ -266,6 +270,6 @@ class Peers(dict[NodeId, Peer]):
         assert not self.guests or self.guests.keys().isdisjoint(membership.members), (self.guests, membership)
 
     def forget(self, node: NodeId) -> None:
-        """A member is gone, with everything that was known of it; whoever still holds its record sees a closed link."""
+        """Drop a removed member. Any remaining reference to its record sees a closed connection."""
         self.pop(node).close_link()
         self.voters = tuple(peer for peer in self.voters if peer.node != node)

@@ -1,7 +1,7 @@
-"""The ledger of writes: which ticket holds which records, and what waits for it.
+"""Tracks the log writes that are not durable yet, and the messages that wait for each of them.
 
-It knows nothing of the protocol. It keeps the second half of P1's promise: what rests on a write that is under way,
-without being part of it, is held here until that write is durable; and one's own vote waits like anybody's.
+A message can depend on a write of an earlier turn. It is then held here until that write is durable (P1). The node's
+own vote waits in the same way as a vote for a peer.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .outbox import Outbox
 
 
 class Written(msgspec.Struct):
-    """What becomes true when a ticket's write is durable."""
+    """One log write: its records, and the messages to deliver locally or send to peers once it is durable."""
 
     ticket: int
     asked_at_s: float
@@ -29,26 +29,26 @@ class Written(msgspec.Struct):
 
 
 class PendingWrites:
-    """Writes handed out and not yet durable, oldest first."""
+    """The log writes that were given to the driver and are not durable yet, oldest first."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._ticket = 0
-        self._under_way: deque[Written] = deque()
+        self._pending: deque[Written] = deque()
         self.last_took_s = 0.0
-        """How long the last write took that is durable."""
+        """How long the most recently completed write took."""
 
     @property
     def is_settled(self) -> bool:
-        """Whether everything handed out is durable."""
-        return not self._under_way
+        """Whether all writes are durable."""
+        return not self._pending
 
     def oldest_age_s(self, now_s: float) -> float:
-        """How long the oldest write has been under way."""
-        return now_s - self._under_way[0].asked_at_s if self._under_way else 0.0
+        """Return the age of the oldest pending write, or 0 if there is none."""
+        return now_s - self._pending[0].asked_at_s if self._pending else 0.0
 
     def enter(self, outbox: Outbox, now_s: float) -> tuple[int, LogWrite | None, list[Outbound]]:
-        """Close the turn's books: its ticket (or 0), its write, and what the driver sends when that is durable."""
+        """Register this turn's write. Return its ticket (or 0), the write, and the messages to send once it is durable."""
         needs_write = outbox.needs_write()
         if not needs_write and not outbox.after_write:
             return 0, None, []
@@ -57,30 +57,30 @@ class PendingWrites:
         if needs_write:
             write = outbox.take_write()
             self._ticket += 1
-            self._under_way.append(Written(self._ticket, now_s, write.slots, local, []))
+            self._pending.append(Written(self._ticket, now_s, write.slots, local, []))
             return self._ticket, write, peers
-        if self._under_way:
-            # Nothing new is written, but these rest on writes that are still under way (P1).
-            self._under_way[-1].held.extend(peers)
-            self._under_way[-1].local.extend(local)
+        if self._pending:
+            # This turn writes nothing, but these messages depend on earlier writes that are still pending (P1).
+            self._pending[-1].held.extend(peers)
+            self._pending[-1].local.extend(local)
         else:
             assert not local, local
             outbox.sends.extend(peers)
         return 0, None, []
 
     def check_invariants(self) -> None:
-        """What holds between two inputs: tickets rise and are not handed out yet above the last, times don't fall."""
-        if not self._under_way:
+        """Assert that the pending writes are ordered by ticket and time, and end with the latest ticket."""
+        if not self._pending:
             return
-        for older, newer in pairwise(self._under_way):
+        for older, newer in pairwise(self._pending):
             assert older.ticket < newer.ticket, (older.ticket, newer.ticket)
             assert older.asked_at_s <= newer.asked_at_s, (older.asked_at_s, newer.asked_at_s)
-        assert self._under_way[-1].ticket == self._ticket, (self._under_way[-1].ticket, self._ticket)
+        assert self._pending[-1].ticket == self._ticket, (self._pending[-1].ticket, self._ticket)
 
     def settle(self, ticket: int, now_s: float) -> list[Written]:
-        """Every write up to ``ticket`` is durable: what they were, in order."""
+        """Mark all writes up to ``ticket`` as durable, and return them in order."""
         settled: list[Written] = []
-        while self._under_way and self._under_way[0].ticket <= ticket:
-            settled.append(self._under_way.popleft())
+        while self._pending and self._pending[0].ticket <= ticket:
+            settled.append(self._pending.popleft())
             self.last_took_s = now_s - settled[-1].asked_at_s
         return settled

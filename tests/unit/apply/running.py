@@ -1,4 +1,4 @@
-"""An Applier over either store, and slots for it."""
+"""Test helpers that run commands through an Applier on the in-memory or the LMDB store."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Apply = Callable[[State, Command], bytes]
 
 
 class Machine(StateMachine):
-    """Runs a function."""
+    """A state machine whose ``apply`` is the given function."""
 
     def __init__(self, apply: Apply) -> None:
         self._apply = apply
@@ -40,7 +40,7 @@ def new_store(kind: str, path: Path) -> StateStore:
 
 
 class Run:
-    """One session's commands, a slot each call."""
+    """An Applier with one session. Each call applies its commands in a new slot."""
 
     def __init__(self, apply: Apply, store: StateStore | None = None) -> None:
         self.store = store if store is not None else MemoryStateStore()
@@ -58,7 +58,7 @@ class Run:
         return [message for _, message, _ in self.applier.apply(Slot(self.applier.applied_through + 1), value)]
 
     def __call__(self, *payloads: bytes) -> list[bytes | str]:
-        """Replies; a failed command's as a text."""
+        """Apply the commands and return their replies, with a ``str`` for each command that failed."""
         if not self.session:
             self.open()
         submission = Commands(self.session, self.sequence, self.sequence, list(payloads), KEY)

@@ -1,4 +1,4 @@
-"""Small pieces of a cluster for the tests of the roles."""
+"""Builders for the unit tests of the Paxos roles."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ N1, N2, N3, N4, N5 = (NodeId(n) for n in range(1, 6))
 THREE = Membership(1, (N1, N2, N3))
 FIVE = Membership(1, (N1, N2, N3, N4, N5))
 checksum = zlib.crc32
-"""Any function of the bytes serves the core."""
+"""The core works with any checksum function."""
 
 
 def ballot(round_: int, node: int = 1) -> Ballot:
@@ -53,7 +53,7 @@ def standing(start: Recovered | None = None, *, node: NodeId = N1) -> LocalState
 
 
 def members(membership: Membership = THREE, node: NodeId = N1) -> tuple[LocalState, Peers]:
-    """What a node knows of itself and of the others when nothing has happened yet."""
+    """Return the local state and the peer records of a new node."""
     return standing(recovered(membership=membership), node=node), Peers(node, membership)
 
 
@@ -63,7 +63,7 @@ def acceptor(turn: Outbox, start: Recovered | None = None, options: PaxosOptions
 
 
 def sent(turn: Outbox) -> list[Message]:
-    """What may leave before the write."""
+    """Return the messages that may be sent before the log write."""
     return [outbound.message for outbound in turn.sends]
 
 

@@ -1,7 +1,7 @@
-"""``python -m tests.unit.paxos.cost``: what the core itself costs, without any I/O, codec or state machine.
+"""Measures the CPU cost of the core alone, without I/O, codec or state machine: ``python -m tests.unit.paxos.cost``.
 
-Three replicas in one process, messages handed over as values, every write durable at once. Batches of 256 submissions
-of 200 bytes. Printed: CPU microseconds a command, over all three cores of the cluster together.
+Three replicas run in one process, pass messages as objects, and treat every write as durable immediately. A batch has
+256 submissions of 200 bytes. The output is CPU microseconds per command, summed over the three replicas.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SUBMISSION = b"x" * 200
 
 
 class Trio:
-    """Three replicas, a queue of messages between them, and a clock that stands still but for a millisecond a round."""
+    """Three replicas with in-memory message queues and a clock that advances one millisecond per batch."""
 
     def __init__(self) -> None:
         membership = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
@@ -52,7 +52,7 @@ class Trio:
         assert self.leader.is_leading
 
     def settle(self) -> None:
-        """Turns until nobody has anything to say."""
+        """Run turns until no replica has any effects left."""
         is_busy = True
         while is_busy:
             is_busy = sum(self._turn(node) for node in self.replicas) > 0
@@ -75,7 +75,7 @@ class Trio:
         return bool(effects.ticket or effects.send or effects.release)
 
     def order(self) -> None:
-        """One batch from its submissions to its release on all three."""
+        """Submit one batch, and run the replicas until they are idle."""
         submit = self.leader.submit
         for _ in range(BATCH):
             assert submit(SUBMISSION) is None
@@ -84,7 +84,7 @@ class Trio:
 
 
 def measure(batches: int) -> float:
-    """CPU microseconds a command."""
+    """Return the CPU microseconds per command, averaged over ``batches`` batches."""
     trio = Trio()
     for _ in range(200):
         trio.order()

@@ -1,1 +1,1 @@
-"""Known stories of the protocol, in text: what is done to a cluster, what it says, and what has to come of it."""
+"""Scenario tests: text files that script a simulated cluster and record its expected output."""

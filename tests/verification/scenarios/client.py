@@ -1,4 +1,4 @@
-"""The clients of the stories: the session and the reads that real ones have. Where to connect, the story says."""
+"""The client of the scenario tests. It uses the real session and read logic; the scenario selects its node."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ from replog.wire.client_messages import (
 
 
 class Nobody:
-    """The far end of a link that is not there any more; satisfies ``client_doors.FarEnd``."""
+    """The client end of a broken connection, as the simulated node sees it."""
 
     name = ""
 
     def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
-        """Nobody hears it."""
+        """Discard the messages."""
 
     def on_closed(self) -> None:
         pass
@@ -47,11 +47,10 @@ class Nobody:
 
 
 class StageClient:
-    """One client: what it asked, what it was told, and its link, on which nothing takes any time.
+    """A scripted client that records its requests and replies. Its connection has no latency.
 
-    Parameters
-    ----------
-    say: called with what it hears.
+    Args:
+        say: Called with a description of each message that the client receives.
     """
 
     name = ""
@@ -67,7 +66,7 @@ class StageClient:
         self.session = ClientSession(self._on_ended, self._new_secret, random=random.Random(number))
         self._reads = Reads(self._on_read, ClientOptions(), random.Random(number))
         self.sent: dict[int, bytes] = {}
-        """Commands of this session, by number."""
+        """The commands sent in this session, by sequence number."""
         self.done: set[bytes] = set()
         self.answer = b""
         self.followed_through = 0
@@ -84,10 +83,10 @@ class StageClient:
     def key(self) -> bytes:
         return session_key(self.secret)
 
-    # --- what the story lets it do ---
+    # --- scenario actions ---
 
     def connect(self, host: Host) -> None:
-        """To another node, or anew: what has no answer is sent again."""
+        """Connect or reconnect to ``host``, and resend all unanswered requests."""
         self.leave()
         self._node, self._link = node_name(host.node), host.open_client(self)
         self.session.on_connected(host.node)
@@ -107,33 +106,33 @@ class StageClient:
         self.flush()
 
     def follow(self, host: Host, first: int, count: int) -> None:
-        """The log from slot ``first`` on."""
+        """Subscribe to the log from slot ``first``."""
         self.go_to(host)
         assert self._link is not None
         self._link.receive([Follow(Slot(first), count)])
 
     def leave(self) -> None:
-        """It closes its link."""
+        """Close the connection."""
         if self._link is not None:
             self._link.on_left()
         self._disconnect()
 
     def tear(self) -> None:
-        """Its link breaks; the node has not heard of that, and may have more of it to read."""
+        """Break the connection without notifying the node, which may still read buffered messages from it."""
         assert self._link is not None
         self._torn = self._link
         self._torn._far = Nobody()
         self._disconnect()
 
     def forge(self, commands: list[Submit], *, is_late: bool = False) -> None:
-        """What no sound client sends; or what it sent, and the node reads only now, of the link that broke."""
+        """Send commands that bypass the session logic. ``is_late`` delivers them on the broken connection."""
         link = self._torn if is_late else self._link
         assert link is not None
         for message in commands:
             link.receive([message])
 
     def flush(self) -> None:
-        """Whatever may be sent; again when the session says so."""
+        """Send all pending requests, and schedule the session's next retry."""
         if self._link is None:
             return
         now_s, session = self._world.now_s, self.session
@@ -148,10 +147,10 @@ class StageClient:
         if deadline_s < math.inf:
             self._world.after(max(0.0, deadline_s - now_s), self.flush)
 
-    # --- ``client_doors.FarEnd`` ---
+    # --- called by the simulated node ---
 
     def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
-        """It hears; what it says to that leaves at once."""
+        """Receive messages from the node, and immediately send any requests that follow from them."""
         for message in messages:
             self._say(f"<- {self._node}: {self._told(message)}")
             if isinstance(message, QueryAnswers):
@@ -175,7 +174,7 @@ class StageClient:
         self.session.on_disconnected()
         self._reads.on_disconnected()
 
-    # --- what it hears ---
+    # --- received messages ---
 
     def _on_ended(self, call: Call) -> None:
         if call.error is not None and not isinstance(call.error, CommandFailed):

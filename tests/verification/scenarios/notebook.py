@@ -1,4 +1,4 @@
-"""The state machine of the stories."""
+"""The state machine of the scenario tests."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Notebook(StateMachine):
-    """Keeps every command as a line: one that ran twice stands there twice.
+    """Stores every command as a line, so that a command that ran twice appears twice.
 
-    ``hand`` is what a broken one writes beside each line, each node its own.
+    A scenario sets ``hand`` to make a node diverge: the node then writes that value with each line.
     """
 
     def __init__(self, workload: NotebookWorkload) -> None:
@@ -31,7 +31,7 @@ class Notebook(StateMachine):
 
 
 class NotebookWorkload(RegisterWorkload):
-    """Hosts ask a workload for their state machine."""
+    """A workload that gives each simulated host a ``Notebook`` as its state machine."""
 
     hand = b""
 

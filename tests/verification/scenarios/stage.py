@@ -1,6 +1,6 @@
-"""The stage a story is played on: simulated hosts with the real core and Applier, and a network that obeys.
+"""The interpreter of scenario commands: simulated hosts with the real core and Applier, on a scripted network.
 
-Delays and write times are constant, nothing is lost by chance, and the simulator's checkers watch every step.
+Latencies and write times are constant, no message is lost at random, and the simulator's checkers run at every step.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ WRITE_S = 0.001
 
 
 class StageNetwork(Network):
-    """Carries messages in a millisecond, unless a story says otherwise."""
+    """Delivers each message after one millisecond, unless the scenario drops, holds or slows it."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world, NetworkFaultParameters(delay_s=0.001))
@@ -53,7 +53,7 @@ class StageNetwork(Network):
         self.holding: set[tuple[str, Pair]] = set()
         self.held: list[tuple[Pair, Message]] = []
         self.kinds: list[str] = []
-        """What was sent since the last command, by name."""
+        """The types of the messages sent since the last command."""
 
     def delays(self, sender: NodeId, target: NodeId, message: Message) -> list[float]:
         pair, kind = (sender, target), type(message).__name__
@@ -74,7 +74,7 @@ class StageNetwork(Network):
 
 
 class StageChecker(ProtocolChecker):
-    """Looks away from the state of nodes that a story makes differ."""
+    """A protocol checker that ignores the state of nodes that the scenario makes diverge."""
 
     def __init__(self, membership: Membership) -> None:
         super().__init__(membership)
@@ -86,7 +86,7 @@ class StageChecker(ProtocolChecker):
 
 
 class Stage:
-    """Plays one command after the other: ``play("crash n1")`` calls ``do_crash(["n1"])``."""
+    """Executes scenario commands: ``play("crash n1")`` calls ``do_crash(["n1"])``."""
 
     def __init__(self) -> None:
         self._said: list[str] = []
@@ -96,7 +96,7 @@ class Stage:
         self._copies: dict[NodeId, tuple[SimDisk, MemoryStateStore]] = {}
 
     def play(self, command: str) -> list[str]:
-        """Carry out one command; returns what was said meanwhile."""
+        """Execute one command, and return the output that it produced."""
         self._said = []
         self._is_brief = False
         verb, *words = command.split()
@@ -119,9 +119,9 @@ class Stage:
     # --- building ---
 
     def do_cluster(self, words: list[str]) -> None:
-        """``cluster 3 [option=value ...]``: started, nobody leads; ``epoch_s`` is the wall clocks' time by then.
+        """``cluster 3 [option=value ...]``: start a cluster without a leader. ``epoch_s`` sets the initial wall clocks.
 
-        ``nodes=6``: n4 to n6 are there as well, and no members. ``witness=3``: n3 keeps the log and no state.
+        ``nodes=6`` also creates n4 to n6 as non-members. ``witness=3`` makes n3 a witness.
         """
         settings = {name: _number(name, value) for name, _, value in (word.partition("=") for word in words[1:])}
         self.world = World(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
@@ -153,7 +153,7 @@ class Stage:
         self._said.clear()
 
     def do_leading(self, words: list[str]) -> None:
-        """``leading n1 of 3 [option=value ...]``: a cluster that n1 leads; client c has a session; nothing is told."""
+        """``leading n1 of 3 [option=value ...]``: silently start a cluster, elect n1 and open a session for client c."""
         self.do_cluster(words[2:])
         self.do_elect(words[:1])
         self.do_session(["c", words[0]])
@@ -162,12 +162,12 @@ class Stage:
         self._said.clear()
 
     def do_elect(self, words: list[str]) -> None:
-        """``elect n1``: it is asked to take over, and does."""
+        """``elect n1``: ask n1 to take over, and wait until it leads."""
         self.do_ask(words)
         self._until(["leader", words[0]])
 
     def do_ask(self, words: list[str]) -> None:
-        """``ask n1``: it is asked to take over, as a leader that hands over asks."""
+        """``ask n1``: ask n1 to take over, as in a leadership transfer."""
         (node,) = self._nodes(words[0])
         host = self._host(words[0])
         asker = next(other for other in self.membership.members if other != node or len(self.hosts) == 1)
@@ -177,16 +177,16 @@ class Stage:
     # --- time ---
 
     def do_run(self, words: list[str]) -> None:
-        """``run 5 ms``: everything is told but heartbeats."""
+        """``run 5 ms``: advance time, and print everything except heartbeats."""
         self._run(_seconds(words))
 
     def do_wait(self, words: list[str]) -> None:
-        """``wait 5 s``: only what nodes notice and clients hear is told."""
+        """``wait 5 s``: advance time, and print only the nodes' notices and the messages to clients."""
         self._is_brief = True
         self._run(_seconds(words))
 
     def do_until(self, words: list[str]) -> None:
-        """``until leader n2``: waits for what ``expect`` expects."""
+        """``until leader n2``: advance time until the condition holds. The conditions are those of ``expect``."""
         self._is_brief = True
         self._until(words)
 
@@ -202,7 +202,7 @@ class Stage:
     # --- clients ---
 
     def do_session(self, words: list[str]) -> None:
-        """``session c n1``: client c opens a session at n1; the command it wanted that for is given up meanwhile."""
+        """``session c n1``: open a session for client c at n1, with a command that is abandoned before it is sent."""
         name = words[0]
         client = self._clients.setdefault(name, self._client(name))
         client.go_to(self._host(words[1]))
@@ -213,41 +213,41 @@ class Stage:
         return StageClient(len(self._clients), self.world, lambda words: self._say(f"{name} {words}"))
 
     def do_submit(self, words: list[str]) -> None:
-        """``submit n1 a b [by d]``: commands a and b, as one submission."""
+        """``submit n1 a b [by d]``: send commands a and b to n1 as one submission."""
         client, words = self._by(words)
         client.go_to(self._host(words[0]))
         client.submit([word.encode() for word in words[1:]])
 
     def do_stream(self, words: list[str]) -> None:
-        """``stream n1 70``: so many commands, each when the one before is answered; nothing is told."""
+        """``stream n1 70``: silently submit 70 commands, each after the reply to the previous one."""
         for number in range(int(words[1])):
             self.do_submit([words[0], f"s{number}"])
             self._until(["done", f"s{number}"])
         self._said.clear()
 
     def do_again(self, words: list[str]) -> None:
-        """``again n2 [by d]``: it connects there, or anew; what has no answer is sent once more, under its numbers."""
+        """``again n2 [by d]``: connect the client to n2, and resend its unanswered commands with the same numbers."""
         client, words = self._by(words)
         client.connect(self._host(words[0]))
         client.flush()
 
     def do_repeat(self, words: list[str]) -> None:
-        """``repeat n2 1``: number 1 of client c is sent once more, although it was answered."""
+        """``repeat n2 1``: resend command number 1 of client c, although it was answered."""
         client, words = self._by(words)
         client.go_to(self._host(words[0]))
         client.forge([_numbered(client, int(words[1]))])
 
     def do_tear(self, words: list[str]) -> None:
-        """``tear c``: its link breaks, and the node does not know yet."""
+        """``tear c``: break the connection of client c without notifying the node."""
         self._clients[words[0]].tear()
 
     def do_late(self, words: list[str]) -> None:
-        """``late c 1``: the node reads number 1 of client c only now, of the link that broke."""
+        """``late c 1``: deliver command number 1 of client c now, on its broken connection."""
         client = self._clients[words[0]]
         client.forge([_numbered(client, int(words[1]))], is_late=True)
 
     def do_intrude(self, words: list[str]) -> None:
-        """``intrude n1 2 x by d``: d submits x as number 2 of client c's session, under its own key, then under c's."""
+        """``intrude n1 2 x by d``: make d submit x as number 2 of c's session, with its own key and then with c's."""
         stranger, words = self._by(words)
         stranger.go_to(self._host(words[0]))
         victim = self._clients["c"]
@@ -256,25 +256,25 @@ class Stage:
             stranger.forge([_submit(stranger, forged)])
 
     def do_read(self, words: list[str]) -> None:
-        """``read n1``: a linearizable read of everything."""
+        """``read n1``: start a linearizable read of the whole state."""
         client, words = self._by(words)
         client.answer = b""
         client.go_to(self._host(words[0]))
         client.read(b"line/", is_stale=False)
 
     def do_stale(self, words: list[str]) -> None:
-        """``stale n3``: a read of what that node has applied."""
+        """``stale n3``: read the state that n3 has applied, without consulting the leader."""
         client, words = self._by(words)
         client.go_to(self._host(words[0]))
         client.read(b"line/", is_stale=True)
 
     def do_follow(self, words: list[str]) -> None:
-        """``follow f n2 1 64``: client f is told slots from 1 on, 64 at most."""
+        """``follow f n2 1 64``: subscribe client f to at most 64 slots of n2's log, from slot 1."""
         client = self._clients.setdefault(words[0], self._client(words[0]))
         client.follow(self._host(words[1]), int(words[2]), int(words[3]))
 
     def do_leave(self, words: list[str]) -> None:
-        """``leave n1 [by d]``: client c closes its link."""
+        """``leave n1 [by d]``: close the client's connection."""
         client, words = self._by(words)
         client.leave()
 
@@ -284,7 +284,7 @@ class Stage:
     # --- processes and disks ---
 
     def do_crash(self, words: list[str]) -> None:
-        """``crash n1 [losing|keeping|tearing its write]``: of one under way, nothing, all or a part is found later."""
+        """``crash n1 [losing|keeping|tearing its write]``: crash n1; none, all or part of a pending write survives."""
         for node in self._nodes(words[0]):
             host = self.hosts[node]
             host.weather.unheard_rate = float("keeping" in words)
@@ -292,7 +292,7 @@ class Stage:
             host.crash("killed")
 
     def do_start(self, words: list[str]) -> None:
-        """``start n1``; ``start n1 cut``: the power goes before anything of that is durable."""
+        """``start n1 [cut]``: start n1. With ``cut``, the power fails before any startup write is durable."""
         for node in self._nodes(words[0]):
             host = self.hosts[node]
             host.weather = DiskWeather(write_s=WRITE_S)
@@ -301,12 +301,12 @@ class Stage:
             host.start()
 
     def do_stop(self, words: list[str]) -> None:
-        """``stop n1``: in order; ``stop n1 cut``: until the first thing that would be durable."""
+        """``stop n1 [cut]``: stop n1 cleanly. With ``cut``, the shutdown ends before its first durable write."""
         for node in self._nodes(words[0]):
             self.hosts[node].stop(0 if "cut" in words else math.inf)
 
     def do_journal(self, words: list[str]) -> None:
-        """``journal n1 off``, ``journal n1 on``: whether its next process writes one."""
+        """``journal n1 off|on``: set whether n1 uses a write-ahead journal after its next start."""
         host = self._host(words[0])
         host.options = attrs.evolve(host.options, journal_rate=float(words[1] == "on"))
 
@@ -317,39 +317,39 @@ class Stage:
         self._host(words[0]).resume()
 
     def do_stall(self, words: list[str]) -> None:
-        """``stall n1 800 ms``: each write begun from here on takes that long."""
+        """``stall n1 800 ms``: make each later write of n1 take that long."""
         self._host(words[0]).weather = DiskWeather(write_s=_seconds(words[1:]))
 
     def do_calm(self, words: list[str]) -> None:
-        """``calm n1``: its disk is quick again and has room."""
+        """``calm n1``: make n1's disk fast again, with free space."""
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S)
 
     def do_full(self, words: list[str]) -> None:
-        """``full n1``: its log's disk; ``full n1 state``, ``full n1 both``."""
+        """``full n1 [state|both]``: make n1's log disk, state disk or both nearly full."""
         what = words[1] if len(words) > 1 else "log"
         self._host(words[0]).weather = DiskWeather(
             write_s=WRITE_S, is_full=what != "state", is_state_full=what in ("state", "both")
         )
 
     def do_fill(self, words: list[str]) -> None:
-        """``fill n1``: no acceptance finds room on its log's disk any more, until ``calm``."""
+        """``fill n1``: leave no space for accepted values on n1's log disk, until ``calm``."""
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, is_full=True, has_no_room=True)
 
     def do_kill(self, words: list[str]) -> None:
-        """``kill n3 after StoreChunk``: at its next such job; ``kill n3 before any``: at the next job at all."""
+        """``kill n3 after StoreChunk``, ``kill n3 before any``: crash n3 at its next job of that type, or of any type."""
         when = words[1] if words[2] == "any" else f"{words[1]} {words[2]}"
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, crash_at_job=when)
 
     def do_hang(self, words: list[str]) -> None:
-        """``hang n1``: its state can't be flushed, so nothing more is applied."""
+        """``hang n1``: block n1's state flushes, so that it stops applying slots."""
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, is_state_hanging=True)
 
     def do_fail(self, words: list[str]) -> None:
-        """``fail n1``: its next write fails."""
+        """``fail n1``: make n1's next write fail."""
         self._host(words[0]).disk.fail_next_write()
 
     def do_damage(self, words: list[str]) -> None:
-        """``damage n1 promise`` or ``damage n1 3``: a bit of that record flips."""
+        """``damage n1 promise``, ``damage n1 3``: flip a bit in n1's promise record or in its record of slot 3."""
         disk = self._host(words[0]).disk
         if words[1] == "promise":
             disk.damage_promise()
@@ -357,43 +357,43 @@ class Stage:
             disk.damage(Slot(int(words[1])))
 
     def do_wipe(self, words: list[str]) -> None:
-        """``wipe n1``: an empty disk under the old id."""
+        """``wipe n1``: give n1 an empty disk under the same node id."""
         self._host(words[0]).replace_disk(b"wiped")
 
     def do_copy(self, words: list[str]) -> None:
-        """``copy n1``: a snapshot of its disks as they are."""
+        """``copy n1``: save a copy of n1's disks for ``set_back``."""
         host = self._host(words[0])
         self._copies[host.node] = copy.deepcopy((host.disk, host.store))
 
     def do_set_back(self, words: list[str]) -> None:
-        """``set_back n1``: while it is down, the snapshot takes the place of its disks."""
+        """``set_back n1``: roll the disks of the stopped node n1 back to the saved copy."""
         host = self._host(words[0])
         host.disk, host.store = self._copies.pop(host.node)
         host.disk.is_set_back = True
 
     def do_promise(self, words: list[str]) -> None:
-        """``promise n3 900.n3``: while it is down, its disk comes to hold that promise."""
+        """``promise n3 900.n3``: write that promise to the disk of the stopped node n3."""
         self._host(words[0]).disk.write([LogWrite(_ballot(words[1]), (), None)])
 
     def do_members(self, words: list[str]) -> None:
-        """``members n1 3 1.n1 2``: while it is down, its disk comes to hold version 2 of them, accepted in slot 3."""
+        """``members n1 3 1.n1 2``: write membership version 2 to the stopped n1, as accepted in slot 3 at ballot 1.n1."""
         value = encode_value(msgspec.structs.replace(self.membership, version=int(words[3])))
         record = AcceptedSlot(Slot(int(words[1])), _ballot(words[2]), crc32c(value), value)
         self._host(words[0]).disk.write([LogWrite(None, (record,), None)])
 
     def do_clock(self, words: list[str]) -> None:
-        """``clock n1 -3600 s``: its wall clock jumps."""
+        """``clock n1 -3600 s``: step n1's wall clock."""
         for node in self._nodes(words[0]):
             self.hosts[node].wall_skew_ms += int(float(words[1]) * 1000)
 
     def do_differ(self, words: list[str]) -> None:
-        """``differ n2,n3 [as x]``: from here on their state machines write what no other does, each its own or x."""
+        """``differ n2,n3 [as x]``: make these nodes' state machines diverge, each differently or all by writing x."""
         for node in self._nodes(words[0]):
             self.workloads[node].hand = (words[2] if "as" in words else node_name(node)).encode()
             self.checker.differing.add(node)
 
     def do_transfer(self, words: list[str]) -> None:
-        """``transfer n1 [n2]``: the leader is asked to hand over."""
+        """``transfer n1 [n2]``: ask the leader n1 to transfer leadership."""
         target = self._nodes(words[1])[0] if len(words) > 1 else None
         host = self._host(words[0])
         assert host.replica is not None
@@ -402,8 +402,10 @@ class Stage:
         host.wake()
 
     def do_change(self, words: list[str]) -> None:
-        """``change n1 n1,n2 [n3,n4] [if 2] [witness n4] [mistaking n4]``: n1 is asked for these voters and learners;
-        who is mistaken is named by the incarnation of another directory."""
+        """``change n1 n1,n2 [n3,n4] [if 2] [witness n4] [mistaking n4]``: ask n1 to set these voters and learners.
+
+        ``mistaking n4`` registers n4 with the incarnation of a different data directory.
+        """
         host = self._host(words[0])
         assert host.replica is not None
         words, mistaken = (words[:-2], self._nodes(words[-1])) if "mistaking" in words else (words, [])
@@ -421,51 +423,51 @@ class Stage:
     # --- links ---
 
     def do_cut(self, words: list[str]) -> None:
-        """``cut n1 > n2`` in one direction, ``cut n1,n2 - n3`` in both."""
+        """``cut n1 > n2``, ``cut n1,n2 - n3``: partition the network in one direction or in both."""
         for pair in self._pairs(words):
             self.network.cut(*pair)
 
     def do_swallow(self, words: list[str]) -> None:
-        """``swallow n1 - n3``, ``swallow n1 > n3``: over the link that there is nothing arrives, and nobody is told."""
+        """``swallow n1 - n3``, ``swallow n1 > n3``: silently drop all messages on the current connection."""
         for sender, target in self._pairs(words):
             self.network.swallow(sender, target)
 
     def do_heal(self, words: list[str]) -> None:
-        """``heal`` everything, or ``heal n1 - n2``."""
+        """``heal``, ``heal n1 - n2``: remove all partitions, or one."""
         if not words:
             self.network.heal_all()
         for pair in self._pairs(words) if words else ():
             self.network.heal(*pair)
 
     def do_slow(self, words: list[str]) -> None:
-        """``slow 100``: each link carries so many bytes of values in a second, and the rest waits behind them."""
+        """``slow 100``: limit each connection to 100 bytes of values per second. Other messages queue behind them."""
         self.network.weather.value_bytes_per_s = float(words[0])
 
     def do_reset(self, words: list[str]) -> None:
-        """``reset n1 - n3``: the connection breaks and is made again at once."""
+        """``reset n1 - n3``: close the connection and reopen it immediately."""
         for one, other in self._pairs(words):
             self.hosts[one].reset_link(other)
 
     def do_lose(self, words: list[str]) -> None:
-        """``lose Accept n1 > n2``: these are lost from here on (``all``: every kind)."""
+        """``lose Accept n1 > n2``: drop these messages from now on. ``all`` matches every type."""
         self.network.lost |= {(words[0], pair) for pair in self._pairs(words[1:])}
 
     def do_hold(self, words: list[str]) -> None:
-        """``hold Accepted n2 > n1``: these wait on the way."""
+        """``hold Accepted n2 > n1``: hold these messages back until ``release``."""
         self.network.holding |= {(words[0], pair) for pair in self._pairs(words[1:])}
 
     def do_pass(self, words: list[str]) -> None:
-        """Nothing is lost or held any more; what is held goes on being held until ``release``."""
+        """``pass``: stop dropping and holding new messages. Those already held stay held until ``release``."""
         self.network.lost.clear()
         self.network.holding.clear()
 
     def do_release(self, words: list[str]) -> None:
-        """``release``: what was held arrives, in the order it was sent; ``release Promise 1``: the first such one."""
+        """``release``: deliver all held messages in order. ``release Promise 1`` delivers only the first Promise."""
         for (sender, target), message in self._let_go(words):
             self._arrive(sender, target, message)
 
     def do_forget(self, words: list[str]) -> None:
-        """``forget``, ``forget Promise 1``: what was held is lost."""
+        """``forget``, ``forget Promise 1``: drop all held messages, or the first Promise."""
         self._let_go(words)
 
     def _let_go(self, words: list[str]) -> list[tuple[Pair, Message]]:
@@ -477,7 +479,7 @@ class Stage:
         return held
 
     def do_inject(self, words: list[str]) -> None:
-        """``inject n2 > n1 Nack ballot=1.n1 promise=9.n2``: a message out of nowhere, as after a long delay."""
+        """``inject n2 > n1 Nack ballot=1.n1 promise=9.n2``: deliver a made-up message, as if it were long delayed."""
         ((sender, target),) = self._pairs(words[:3])
         fields = {name: _value(value) for name, _, value in (word.partition("=") for word in words[4:])}
         self._arrive(sender, target, getattr(message_types, words[3])(**fields))
@@ -487,23 +489,23 @@ class Stage:
         self.world.say(f"{describe_message(sender, target, message)}   (arrives)")
         host.receive(host.life, sender, self.hosts[sender].disk.identity.incarnation, message)
 
-    # --- what has to hold ---
+    # --- expectations ---
 
     def do_show(self, words: list[str]) -> None:
-        """``show``: where every node stands; ``show log n1``: its log."""
+        """``show``: print every node's status. ``show log n1`` prints n1's log."""
         self._said += [f"{words[1]}: {self._log(words[1])}"] if words else self._roles()
 
     def is_contradicted(self, words: list[str]) -> bool:
-        """``contradicted n1,n2``: just these say that nobody can say who is right."""
+        """``contradicted n1,n2``: exactly these nodes report a digest mismatch without a majority."""
         up = {node: host.replica for node, host in self.hosts.items() if host.replica is not None}
         return {node for node, replica in up.items() if replica.contradiction} == set(self._nodes(words[0]))
 
     def is_ahead(self, words: list[str]) -> bool:
-        """``ahead 3600 s``: the newest batch's log time against the true time, to a second."""
+        """``ahead 3600 s``: the newest batch's log time is that far ahead of the true time, within a second."""
         return abs(self.checker.stamp_ms - self.world.true_ms() - _seconds(words) * 1000) < 1000
 
     def do_expect(self, words: list[str]) -> None:
-        """``expect leader n2``, ``expect not done a``: fails the story if it does not hold."""
+        """``expect leader n2``, ``expect not done a``: fail the scenario unless the condition holds."""
         assert self._holds(words), f"{self._roles()} logs {[self._log(node_name(node)) for node in self.hosts]}"
 
     def _holds(self, words: list[str]) -> bool:
@@ -513,7 +515,7 @@ class Stage:
         return bool(getattr(self, f"is_{question}")(words))
 
     def is_leader(self, words: list[str]) -> bool:
-        """``leader n2``: it leads, nobody else does; ``leader nobody``; ``leader any``: exactly one."""
+        """``leader n2``: only n2 leads. ``leader nobody``: no node leads. ``leader any``: exactly one node leads."""
         leaders = [node_name(n) for n, host in self.hosts.items() if host.replica and host.replica.is_leading]
         return len(leaders) == 1 if words == ["any"] else leaders == [word for word in words if word != "nobody"]
 
@@ -526,79 +528,79 @@ class Stage:
         return self._clients[words[0]].session.number > 0
 
     def is_done(self, words: list[str]) -> bool:
-        """``done a b``: client c has been answered."""
+        """``done a b``: client c has received the replies to commands a and b."""
         client, words = self._by(words)
         return all(word.encode() in client.done for word in words)
 
     def is_answer(self, words: list[str]) -> bool:
-        """``answer a b``: that is what client c read last."""
+        """``answer a b``: client c's last read returned a and b."""
         client, words = self._by(words)
         return client.answer.decode().split() == words
 
     def is_log(self, words: list[str]) -> bool:
-        """``log n1 members open a b``: what it knows chosen, slot by slot."""
+        """``log n1 members open a b``: n1's chosen slots hold these values, in order."""
         return self._log(words[0]).split() == words[1:]
 
     def is_chosen(self, words: list[str]) -> bool:
-        """``chosen n1 4``."""
+        """``chosen n1 4``: n1's commit position has reached slot 4."""
         replica = self._host(words[0]).replica
         return replica is not None and replica.chosen_through == int(words[1])
 
     def is_applied(self, words: list[str]) -> bool:
-        """``applied n1 4``: at least."""
+        """``applied n1 4``: n1 has applied at least slot 4."""
         return self._host(words[0]).applied_through >= int(words[1])
 
     def is_followed(self, words: list[str]) -> bool:
-        """``followed 5 by f``: it was told slots up to 5, each after the one before."""
+        """``followed 5 by f``: client f has received consecutive slots up to 5."""
         client, words = self._by(words)
         return client.followed_through == int(words[0])
 
     def is_full(self, words: list[str]) -> bool:
-        """``full n1``: the core takes nothing new, for want of room."""
+        """``full n1``: n1 refuses new commands because its disk is nearly full."""
         replica = self._host(words[0]).replica
         return replica is not None and replica.is_storage_full
 
     def is_stored(self, words: list[str]) -> bool:
-        """``stored n3 2``: so many pieces of states has this life of it stored, at least."""
+        """``stored n3 2``: n3 has stored at least 2 snapshot chunks since it started."""
         return self._host(words[0]).driver.jobs.chunks_stored >= int(words[1])
 
     def is_durable(self, words: list[str]) -> bool:
-        """``durable n1 4``: its state would stand there after a crash, at least."""
+        """``durable n1 4``: n1's state is durable through at least slot 4."""
         return self._host(words[0]).durable_through >= int(words[1])
 
     def is_accepted(self, words: list[str]) -> bool:
-        """``accepted n3 4``: its disk has an acceptance of slot 4, in the log or in the journal."""
+        """``accepted n3 4``: n3 has an accepted value for slot 4 on disk, in the log or the journal."""
         return Slot(int(words[1])) in self._host(words[0]).disk.slots
 
     def is_floor(self, words: list[str]) -> bool:
-        """``floor n1 4``: at least that much of its log is compacted away."""
+        """``floor n1 4``: n1's log is compacted through at least slot 4."""
         return self._host(words[0]).disk.compacted_through >= int(words[1])
 
     def is_equal(self, words: list[str]) -> bool:
-        """``equal``: every node that is up stands at one slot (that the states agree, the checkers hold)."""
+        """``equal``: all running nodes are at the same slot. The checkers verify that their states match."""
         return len({host.applied_through for host in self.hosts.values() if host.is_up}) == 1
 
     def is_promise(self, words: list[str]) -> bool:
-        """``promise n3 2.n1``: on its disk."""
+        """``promise n3 2.n1``: n3's disk holds that promise."""
         return str(self._host(words[0]).disk.promise) == words[1]
 
     def is_version(self, words: list[str]) -> bool:
-        """``version n1,n2 2``: of the membership that they follow."""
+        """``version n1,n2 2``: n1 and n2 have membership version 2."""
         replicas = [self._host(node_name(node)).replica for node in self._nodes(words[0])]
         return all(replica is not None and replica.membership.version == int(words[1]) for replica in replicas)
 
     def is_voters(self, words: list[str]) -> bool:
-        """``voters n1,n2 n2,n3``: by what n1 and n2 follow, n2 and n3 vote."""
+        """``voters n1,n2 n2,n3``: in the membership of n1 and n2, the voters are n2 and n3."""
         replicas = [self._host(node_name(node)).replica for node in self._nodes(words[0])]
         wanted = tuple(self._nodes(words[1]))
         return all(replica is not None and replica.membership.voters == wanted for replica in replicas)
 
     def is_elections(self, words: list[str]) -> bool:
-        """``elections 2``: so many times in all somebody began to lead."""
+        """``elections 2``: nodes have become leader twice in total."""
         return sum(host.elections for host in self.hosts.values()) == int(words[0])
 
     def is_sent(self, words: list[str]) -> bool:
-        """``sent Nack``: in the last command that was no ``expect``."""
+        """``sent Nack``: a Nack was sent during the last command other than ``expect``."""
         return words[0] in self.network.kinds
 
     def is_up(self, words: list[str]) -> bool:
@@ -608,7 +610,7 @@ class Stage:
         replica = self._host(words[0]).replica
         return replica is not None and replica.is_voting
 
-    # --- looking ---
+    # --- inspection ---
 
     def _log(self, name: str) -> str:
         disk = self._host(name).disk
@@ -653,7 +655,7 @@ def _number(name: str, value: str) -> float | int:
 
 
 def _options(settings: dict[str, Any]) -> HostOptions:
-    """Settings of the core, the driver or the simulated process by their names, but for those taken here."""
+    """Build the host options from the named core, driver and host settings that the caller has not consumed."""
     sessions = SessionOptions(sessions_max=settings.pop("sessions", 10_000), digest_interval_slots=1)
     node = {
         "flush_interval_s": settings.pop("flush_s", 0.02),
@@ -679,7 +681,7 @@ def _seconds(words: list[str]) -> float:
 
 
 def _numbered(client: StageClient, number: int) -> Submit:
-    """A command of this client that was sent before."""
+    """Return the Submit for a command that the client has already sent."""
     return _submit(client, Commands(client.session.number, number, 1, [client.sent[number]], client.key))
 
 
@@ -700,7 +702,7 @@ def _value(text: str) -> object:
 
 
 def _value_words(value: bytes) -> str:
-    """``members``, ``no-op``, or what a batch holds: ``open``, ``a``, ``a+b``."""
+    """Describe a slot value: ``members``, ``no-op``, or a batch's contents such as ``open``, ``a`` or ``a+b``."""
     decoded = decode_value(value)
     if isinstance(decoded, NoOp):
         return "no-op"

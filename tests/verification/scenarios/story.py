@@ -1,12 +1,12 @@
-"""A story file: prose, commands, and under each command what the cluster said.
+"""Runs a scenario file, which has comments, commands, and under each command the cluster's output.
 
-    # Prose: what happens, and which rule or pitfall it is about.
+    # A comment: what happens, and which rule or pitfall it tests.
     > crash n1
     > until leader n2
         131 ms  n2 became_leader ballot=2.n2 chosen_through=2 adopted_count=0
 
-``tell`` plays the commands on a stage and gives the text back with the indented lines written anew; a story holds if
-that is the text there was. ``expect`` and ``until`` commands must hold whatever is written.
+``tell`` runs the commands and returns the text with the indented lines regenerated. The scenario passes if the text is
+unchanged. ``expect`` and ``until`` commands must succeed whatever output is recorded.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from .stage import Stage
 
 
 class StoryFailed(AssertionError):
-    """A command of the story could not be carried out, or an expectation does not hold."""
+    """A scenario command could not be executed, or an expectation failed."""
 
 
 def tell(text: str) -> str:
-    """Play a story; returns it with what the cluster said this time."""
+    """Run a scenario, and return its text with the output of this run."""
     stage = Stage()
     lines: list[str] = []
     for number, line in enumerate(text.splitlines(), start=1):

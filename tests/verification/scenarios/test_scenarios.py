@@ -1,4 +1,4 @@
-"""Every story in this folder ends as it is written; ``pytest tests/verification/scenarios --rewrite`` writes down what is told."""
+"""Every scenario produces its recorded output. ``pytest tests/verification/scenarios --rewrite`` records it again."""
 
 from __future__ import annotations
 

@@ -37,13 +37,13 @@ from .metadata import (
     SESSION_PREFIX,
     Meta,
     Safe,
-    begin_life,
     follow,
     read_membership,
     read_meta,
     read_restored,
     read_safe,
     read_settings,
+    record_genesis,
     write_meta,
     write_safe,
 )
@@ -216,7 +216,7 @@ class Applier:
             sessions.expire(time_ms)
             pace.begin_slot()
             for data in decoded.submissions:
-                if pace.must_rest():
+                if pace.should_yield():
                     yield True
                 pace.left -= 1
                 try:
@@ -232,30 +232,30 @@ class Applier:
                     if isinstance(submission, SessionSettings) and submission.key == SWITCH_KEY:
                         self._first_release.on_switch_entry()
                     continue
-                session = session_handler.entered(submission, run)
+                session = session_handler.resolve_session(submission, run)
                 if session is None:
                     continue
                 if submission.first_sequence <= session.last_sequence:
-                    for _ in session_handler.answer_again(submission, session, run):
-                        if pace.must_rest():
+                    for _ in session_handler.answer_duplicates(submission, session, run):
+                        if pace.should_yield():
                             yield True
                         pace.left -= 1
-                payloads = session_handler.admitted(submission, session, run)
+                payloads = session_handler.new_payloads(submission, session, run)
                 if payloads is None:
                     continue
                 while payloads:
                     ran = loop.run(session, payloads[: pace.left if pace.left > 0 else 1], run, time_ms)
                     payloads = payloads[ran:]
                     pace.left -= ran
-                    if payloads and pace.must_rest():
+                    if payloads and pace.should_yield():
                         yield True
-                    elif loop.is_untidy():
+                    elif loop.needs_cleanup():
                         yield False
                     if ran and payloads and not loop.has_room(session, run):
                         break  # the slot or the session has reached a limit
                 loop.finish(session, run)
                 if session.last_sequence + 1 < submission.first_sequence + len(submission.payloads):
-                    session_handler.tell_gap(submission, session, run)
+                    session_handler.report_gap(submission, session, run)
                 sessions.touch(session, slot, time_ms)
             if loop.state.failure is not None:
                 raise loop.state.failure  # even if the command caught it: the replies depend on a failed read
@@ -271,7 +271,7 @@ class Applier:
         self._outcomes = run.outcomes
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
-        """Decode a slot's value. A malformed value becomes a no-op, because a chosen slot must not crash the replicas."""
+        """Decode a slot's value. A malformed value becomes a no-op, so that it cannot crash the replicas."""
         try:
             decoded = decode_value(value)
         except MalformedValue as error:
@@ -289,10 +289,10 @@ class Applier:
         self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
 
     def _begin_timeline(self, first_batch: bytes, time_ms: int) -> None:
-        """Record the cluster's first batch. After a restore, also reset the idle timers, since no client could connect."""
+        """Record the cluster's first batch. After a restore, reset idle timers, as no client could connect."""
         if self.restored is not None:
             self._sessions.resume(time_ms)
-        self.genesis, self.restored = begin_life(self._store, self.restored, first_batch)
+        self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch)
 
     @property
     def commands_repeated(self) -> int:

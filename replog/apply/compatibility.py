@@ -43,7 +43,7 @@ def python_tag() -> str:
 
 
 def difference(own: Terms, theirs: Terms) -> str:
-    """Describe the first compatibility parameter that differs between two nodes; return an empty string if none does."""
+    """Describe the first compatibility parameter that differs between two nodes; return an empty string if none."""
     held, other = dict(own), dict(theirs)
     for name in [*held, *other]:
         if held.get(name) != other.get(name):

@@ -61,7 +61,7 @@ class RunningDigest:
         """Add the outcome of a submission made under session key ``key`` to the current slot."""
         match message:
             case Replies():
-                self.tell_replies(message)
+                self.add_replies(message)
                 return
             case SessionOpened():
                 entry: tuple[Any, ...] = (1, key, message.session)
@@ -73,7 +73,7 @@ class RunningDigest:
                 entry = (4,)
         self._outcomes.append(entry)
 
-    def tell_replies(self, message: Replies) -> None:
+    def add_replies(self, message: Replies) -> None:
         """Add replies to the current slot. Error texts are left out, because they may differ between replicas."""
         failed, replies = message.failed, message.replies
         if failed:

@@ -93,7 +93,7 @@ class SlotRun:
         self.is_full |= self.replies_bytes >= SLOT_REPLIES_BYTES_MAX
 
     def fold_writes(self) -> int:
-        """Fold the writes so far into the digest and count them against the slot's limit. Return their size in bytes."""
+        """Fold the writes into the digest and count them against the slot's limit. Return their size in bytes."""
         size = self.digest.fold()
         self.written_bytes += size
         self.is_full |= self.written_bytes >= SLOT_WRITES_BYTES_MAX
@@ -155,7 +155,7 @@ class CommandLoop:
         if self._is_state_leaked:
             self.state, self._is_state_leaked = self.state.successor(), False
 
-    def is_untidy(self) -> bool:
+    def needs_cleanup(self) -> bool:
         """Return whether a command left interpreter state behind. If so, call ``enter`` before the next command."""
         return bool(self._context) or get_limit() != self._limit or self._is_state_leaked
 
@@ -166,7 +166,7 @@ class CommandLoop:
     def run(self, session: Session, payloads: list[bytes], run: SlotRun, time_ms: int) -> int:
         """Run commands of one submission, in order. Call ``finish`` after the submission's last command.
 
-        Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``is_untidy``.
+        Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``needs_cleanup``.
         """
         apply, state, staged = self._machine.apply, self.state, self.state.staged
         store, digest, writes = self._store, self._digest, self._digest.writes
@@ -196,7 +196,7 @@ class CommandLoop:
                 staged.clear()
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()
-            if state.is_untidy:
+            if state.needs_cleanup:
                 digest.large_bytes += state.large_bytes
                 if digest.large_bytes >= FOLDED_BYTES:
                     self.unflushed_bytes += run.fold_writes()
@@ -271,7 +271,7 @@ class CommandLoop:
         session.keep(CachedReplies(first_sequence, slot, offset, replies, failed, weight))
         message = Replies(session.number, first_sequence, slot, offset, replies, failed)
         run.outcomes.append((session.key, message, weight))
-        self._digest.tell_replies(message)
+        self._digest.add_replies(message)
         run.add(weight)
         run.offset = offset + count
         self.commands_applied += count

@@ -137,7 +137,7 @@ class FirstReleaseReplay:
         for payload in submission.payloads[session.last_sequence + 1 - submission.first_sequence :]:
             self._run(payload, session, run, time_ms)
             self._pace.left -= 1
-            yield self._pace.must_rest()
+            yield self._pace.should_yield()
         sessions.touch(session, run.slot, time_ms)
 
     def _run(self, payload: bytes, session: Session, run: SlotRun, time_ms: int) -> None:
@@ -178,7 +178,7 @@ class FirstReleaseReplay:
             rows.update(b"/%d/%d/%b" % (len(key), len(value), key))
             rows.update(value)
             self._pace.left -= 1
-            if self._pace.must_rest():
+            if self._pace.should_yield():
                 yield True
         run.digest.restart(rows.digest())
         self._set_phase(SWITCHED)

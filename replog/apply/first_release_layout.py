@@ -11,7 +11,7 @@ from typing import Annotated, Final
 import msgspec
 
 from .submissions import (
-    NOBODYS_KEY,
+    NULL_KEY,
     CloseSession,
     Commands,
     MalformedSubmission,
@@ -36,7 +36,7 @@ _decoder: msgspec.msgpack.Decoder[_Commands | _CloseSession] = msgspec.msgpack.D
 
 
 def decode_first_release(data: bytes) -> Commands | CloseSession | None:
-    """Decode a submission of the first release into today's type, with ``NOBODYS_KEY``; None if it is not one."""
+    """Decode a submission of the first release into today's type, with ``NULL_KEY``; None if it is not one."""
     if data[:2] not in _STARTS:
         return None
     try:
@@ -44,8 +44,8 @@ def decode_first_release(data: bytes) -> Commands | CloseSession | None:
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
     if isinstance(old, _CloseSession):
-        return CloseSession(old.session, NOBODYS_KEY)
-    return Commands(old.session, old.first_sequence, old.acknowledged_below, old.payloads, NOBODYS_KEY)
+        return CloseSession(old.session, NULL_KEY)
+    return Commands(old.session, old.first_sequence, old.acknowledged_below, old.payloads, NULL_KEY)
 
 
 def decode_logged_submission(data: bytes) -> Submission:

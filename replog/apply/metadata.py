@@ -81,7 +81,7 @@ class Safe(msgspec.Struct, array_like=True, frozen=True):
     archived_through: Slot = BEFORE_LOG
 
     def archived_at(self, applied_through: Slot) -> Slot:
-        """Return ``archived_through``, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so cannot be trusted."""
+        """Return ``archived_through``, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so is unreliable."""
         return self.archived_through if self.archived_through <= applied_through else BEFORE_LOG
 
     def joined(self, other: Safe, applied_through: Slot) -> Safe:
@@ -155,7 +155,7 @@ def write_restored(store: StateStore, restored: Restored) -> None:
     store.put_record(_RESTORED_KEY, _encoder.encode(restored))
 
 
-def begin_life(store: StateStore, restored: Restored | None, first_batch: bytes) -> tuple[bytes, Restored | None]:
+def record_genesis(store: StateStore, restored: Restored | None, first_batch: bytes) -> tuple[bytes, Restored | None]:
     """Store the hash of the cluster's first batch (its genesis). Return the hash and the updated ``restored``.
 
     Raises:
@@ -187,7 +187,7 @@ def read_settings(store: Records, options: SessionOptions) -> SessionSettings:
     return msgspec.msgpack.decode(stored, type=SessionSettings)
 
 
-def are_settings_told(store: StateStore, settings: SessionSettings) -> bool:
+def are_settings_logged(store: StateStore, settings: SessionSettings) -> bool:
     """Return whether replaying the log would yield ``settings``. False if an older release used non-default ones."""
     return store.get_record(_SETTINGS_KEY) is not None or settings == SessionSettings.of(SessionOptions())
 

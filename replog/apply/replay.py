@@ -30,7 +30,7 @@ from .outcomes import Replies
 
 
 @contextmanager
-def interrupts_heard_later() -> Iterator[None]:
+def defer_interrupts() -> Iterator[None]:
     """Defer Ctrl-C until the end of the block, so that no command is interrupted."""
     received: list[int] = []
     try:
@@ -135,7 +135,7 @@ def replay(
     for slot, value in slots:
         if (through is not None and slot > through) or (until_ms is not None and stamp_of(value) > until_ms):
             break
-        with interrupts_heard_later():
+        with defer_interrupts():
             outcomes = applier.apply(slot, value)
         if applier.commands_failed and not first_failed_slot:
             first_failed_slot, first_error = slot, _first_error(slot, outcomes)

@@ -15,7 +15,7 @@ from replog.storage.state.interface import StateStore
 
 from .executor import SlotRun
 from .limits import OFFSET_BITS, REPLIES_KEPT_BYTES_MAX, SLOT_COMMANDS_MAX
-from .metadata import Restored, are_settings_told, write_settings
+from .metadata import Restored, are_settings_logged, write_settings
 from .outcomes import SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from .sessions import Session, Sessions
 from .submissions import CloseSession, Commands, OpenSession, SessionSettings
@@ -39,7 +39,7 @@ class SessionHandler:
         self._first_number = 0 if restored is None else Slot(restored.position + 1) << OFFSET_BITS
         """The lowest session id since the last restore."""
         self.commands_repeated = 0
-        self._are_settings_told = are_settings_told(store, self.settings)
+        self._are_settings_logged = are_settings_logged(store, self.settings)
         """Whether the settings in effect are recorded in the log or are the defaults."""
 
     @property
@@ -49,12 +49,12 @@ class SessionHandler:
 
     def settings_to_tell(self) -> bytes:
         """Return the submission that puts this node's configured settings into effect; empty if they already are."""
-        is_known = self._are_settings_told and self.settings == self._wanted
+        is_known = self._are_settings_logged and self.settings == self._wanted
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
 
     def write_settings(self) -> None:
         """Write the settings for the next flush, unless the log has yet to record them."""
-        if self._are_settings_told:
+        if self._are_settings_logged:
             write_settings(self._store, self.settings)
 
     def apply(self, submission: OpenSession | CloseSession | SessionSettings, run: SlotRun, time_ms: int) -> None:
@@ -68,7 +68,7 @@ class SessionHandler:
                 run.tell(key, SessionGone(number))
             case SessionSettings():
                 self._sessions.options = submission.over(self._sessions.options)
-                self._are_settings_told = True
+                self._are_settings_logged = True
 
     def _open(self, key: bytes, run: SlotRun, time_ms: int) -> None:
         """Open a session. Its id is its slot and offset, so a full slot must refuse it."""
@@ -83,7 +83,7 @@ class SessionHandler:
         """Return whether the session was opened before the last restore."""
         return session.number < self._first_number
 
-    def entered(self, submission: Commands, run: SlotRun) -> Session | None:
+    def resolve_session(self, submission: Commands, run: SlotRun) -> Session | None:
         """Return the submission's session, or report ``SessionGone`` or ``SequenceGap`` and return None."""
         session = self._sessions.find(submission.session, submission.key)
         if session is None:
@@ -96,7 +96,7 @@ class SessionHandler:
             return None
         return session
 
-    def answer_again(self, submission: Commands, session: Session, run: SlotRun) -> Iterator[None]:
+    def answer_duplicates(self, submission: Commands, session: Session, run: SlotRun) -> Iterator[None]:
         """Answer duplicate commands with their cached replies. Yields before each group, since there may be many."""
         first = submission.first_sequence
         repeated = min(session.last_sequence + 1 - first, len(submission.payloads))
@@ -106,7 +106,7 @@ class SessionHandler:
                 yield
                 run.tell(session.key, replies, weight)
 
-    def admitted(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
+    def new_payloads(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
         """Return the new commands that the session has capacity to run, or None if the session predates a restore."""
         expected = session.last_sequence + 1
         repeated, acknowledged_below = expected - submission.first_sequence, submission.acknowledged_below
@@ -121,6 +121,6 @@ class SessionHandler:
             payloads = payloads[: max(0, session.room(kept_max))]
         return payloads
 
-    def tell_gap(self, submission: Commands, session: Session, run: SlotRun) -> None:
+    def report_gap(self, submission: Commands, session: Session, run: SlotRun) -> None:
         """Report the sequence number from which the client must resend."""
         run.tell(session.key, SequenceGap(session.number, session.last_sequence + 1, submission.acknowledged_below))

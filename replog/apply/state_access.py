@@ -157,15 +157,15 @@ class StagedState(Reader):
     """A ``State`` that buffers a command's writes until the command succeeds.
 
     The Applier calls ``begin`` before it runs commands and ``end`` afterwards. After each command, ``CommandLoop``
-    takes the ``staged`` writes and calls ``forget`` if ``is_untidy`` is set.
+    takes the ``staged`` writes and calls ``forget`` if ``needs_cleanup`` is set.
     """
 
-    __slots__ = ("_own", "_usual_writes", "is_untidy", "large_bytes", "staged")
+    __slots__ = ("_own", "_usual_writes", "large_bytes", "needs_cleanup", "staged")
 
     def __init__(self, store: StateStore) -> None:
         super().__init__(store)
         self.staged: dict[bytes, bytes | None] = _CLOSED
-        self.is_untidy = False
+        self.needs_cleanup = False
         self.large_bytes = 0
         self._own: Generation | None = None
         """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
@@ -193,7 +193,7 @@ class StagedState(Reader):
         self._end_scans()
         self._own, self._usual_writes = None, WRITES_MAX
         self.large_bytes = 0
-        self.is_untidy = False
+        self.needs_cleanup = False
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...
@@ -270,7 +270,7 @@ class StagedState(Reader):
     ) -> Rows:
         """Iterate over a range of keys, including this command's own writes. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
-        self.is_untidy = True  # set first, so that ``forget`` runs even if the rest of this method raises
+        self.needs_cleanup = True  # set first, so that ``forget`` runs even if the rest of this method raises
         if not len(self.staged):
             return self._scan(self._store.window, first, last, is_reverse)
         self._own, self._usual_writes = self._own or Generation(self.staged), 0
@@ -291,7 +291,7 @@ class StagedState(Reader):
             self._refuse(ValueError(f"put: a value has at most {VALUE_BYTES_MAX:,} bytes, not {len(value):,}"))
         if self.large_bytes + len(value) > WRITES_BYTES_MAX:
             self._refuse(ValueError(f"put: one command writes at most {WRITES_BYTES_MAX:,} bytes"))
-        self.is_untidy = True
+        self.needs_cleanup = True
         self.large_bytes += len(value)
 
     def _check_room(self, key: bytes) -> None:

@@ -72,7 +72,7 @@ class CloseSession(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
     key: Key
 
 
-NOBODYS_KEY: Final = bytes(KEY_BYTES)
+NULL_KEY: Final = bytes(KEY_BYTES)
 """A session key for which no secret is known."""
 Setting = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
 
@@ -86,7 +86,7 @@ class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
     sessions_max: Setting
     session_idle_max_s: Setting
     replies_kept_max: Setting
-    key: Key = NOBODYS_KEY
+    key: Key = NULL_KEY
 
     @classmethod
     def of(cls, options: SessionOptions) -> SessionSettings:

@@ -32,7 +32,7 @@ class Pace:
         """Start a slot with a full step, however much of the previous step was used."""
         self.left = self._step
 
-    def must_rest(self) -> bool:
+    def should_yield(self) -> bool:
         """Return whether to yield to the event loop now. Afterwards ``left`` is always positive."""
         if self.left > 0:
             return False

@@ -45,7 +45,7 @@ class SurvivingLog:
     compacted_through: Slot = BEFORE_LOG
     installed_through: Slot = BEFORE_LOG
 
-    def can_teach(self, witness: SurvivingLog) -> bool:
+    def can_catch_up(self, witness: SurvivingLog) -> bool:
         """Return whether ``witness`` can catch up from this log: it has the compacted slots or may skip them (W2)."""
         floor = self.compacted_through
         return floor <= witness.chosen_through or floor > self.installed_through
@@ -115,7 +115,7 @@ def stranded(membership: Membership, remains: Collection[SurvivingLog]) -> set[N
     """Return the witnesses that cannot catch up, because the slots they need survive only in snapshots."""
     states = [one for one in remains if one.is_trusted and one.node in membership.states]
     witnesses = [one for one in remains if one.node in membership.witnesses]
-    return {one.node for one in witnesses if states and not any(state.can_teach(one) for state in states)}
+    return {one.node for one in witnesses if states and not any(state.can_catch_up(one) for state in states)}
 
 
 def _trusted(remains: Collection[SurvivingLog]) -> set[NodeId]:

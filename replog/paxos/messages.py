@@ -236,7 +236,7 @@ class Outbound(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def split_by_size(records: Sequence[AcceptedSlot], *, slots_max: int, bytes_max: int) -> list[list[AcceptedSlot]]:
-    """Split ``records`` into groups within both limits. An oversized record is alone; no records give one empty group."""
+    """Split ``records`` into groups within both limits. Return at least one; an oversized record is alone."""
     pieces: list[list[AcceptedSlot]] = [[]]
     size = 0
     for record in records:

@@ -96,27 +96,28 @@ class Replica:
     ) -> None:
         self.node = node
         self.options = options
-        outbox, standing = Outbox(node, recovered.membership.version), LocalState(node, recovered)
+        outbox, local_state = Outbox(node, recovered.membership.version), LocalState(node, recovered)
         peers = Peers(node, recovered.membership)
-        self._outbox, self._standing, self._peers = outbox, standing, peers
-        self.standing, self.peers = standing, peers  # read-only outside this class
-        self._acceptor = Acceptor(options, recovered, outbox, standing, checksum)
+        self._outbox, self._local_state, self._peers = outbox, local_state, peers
+        self.local_state, self.peers = local_state, peers  # read-only outside this class
+        self._acceptor = Acceptor(options, recovered, outbox, local_state, checksum)
         self._waiting = Batcher(options)
-        self._proposer = Proposer(options, outbox, standing, peers, self._waiting, checksum)
-        self._learner = Learner(options, recovered, outbox, standing, checksum)
-        self._catch_up = CatchUp(options, outbox, standing, peers, checksum, random)
-        self._teacher = CatchUpResponder(options, outbox, standing)
-        self._reads = Reads(options, outbox, standing)
-        self._election = Election(options, outbox, standing, peers, random, now_s)
-        self.hearing = self._election.hearing
-        self._divergence = Divergence(outbox, standing, peers)
-        self._log_time = LogTime(options, outbox, standing, peers, now_s, time_ms)
+        self._proposer = Proposer(options, outbox, local_state, peers, self._waiting, checksum)
+        self._learner = Learner(options, recovered, outbox, local_state, checksum)
+        self._catch_up = CatchUp(options, outbox, local_state, peers, checksum, random)
+        self._responder = CatchUpResponder(options, outbox, local_state)
+        self._reads = Reads(options, outbox, local_state)
+        self._election = Election(options, outbox, local_state, peers, random, now_s)
+        self.failure_detector = self._election.failure_detector
+        self.standing, self.hearing = self.local_state, self.failure_detector  # aliases
+        self._divergence = Divergence(outbox, local_state, peers)
+        self._log_time = LogTime(options, outbox, local_state, peers, now_s, time_ms)
         self._pending_writes = PendingWrites(node)
-        self.fitness = self._fitness = Fitness(options, outbox, standing, self._pending_writes)
+        self.fitness = self._fitness = Fitness(options, outbox, local_state, self._pending_writes)
         self._leadership = Leadership(
             options,
             outbox,
-            standing,
+            local_state,
             acceptor=self._acceptor,
             proposer=self._proposer,
             reads=self._reads,
@@ -128,7 +129,7 @@ class Replica:
         self._members = MembershipChange(
             options,
             outbox,
-            standing,
+            local_state,
             peers,
             acceptor=self._acceptor,
             proposer=self._proposer,
@@ -165,7 +166,7 @@ class Replica:
         """Handle a peer's message. Messages may be reordered or duplicated. A non-member can only catch up (M6)."""
         if self._is_checked:
             self._check_between_inputs()
-        if sender in self._peers or self._members.hear_stranger(sender, message, self._now_s, self._time_ms):
+        if sender in self._peers or self._members.on_non_member_message(sender, message, self._now_s, self._time_ms):
             self._dispatch(sender, message)
         if self._outbox.local:
             self._handle_local()
@@ -192,9 +193,9 @@ class Replica:
             case Nack():
                 self._leadership.on_nack(sender, message)
             case LearnRequest():
-                self._teacher.on_learn_request(self._member_or_guest(sender), message)
+                self._responder.on_learn_request(self._member_or_guest(sender), message)
             case Learn():
-                self._standing.on_taught(self._learner.on_learn(message))
+                self._local_state.on_received(self._learner.on_learn(message))
                 self._catch_up.on_learn(self._member_or_guest(sender), message)
             case BelowFloor():
                 self._catch_up.on_below_floor(self._member_or_guest(sender), message)
@@ -218,7 +219,7 @@ class Replica:
 
     def _on_heartbeat(self, peer: Peer, message: Heartbeat) -> None:
         if message.ballot > BALLOT_ZERO:
-            self._hear_leader(peer, message.ballot, message.chosen_through)
+            self._on_leader_message(peer, message.ballot, message.chosen_through)
         self._leadership.on_heartbeat(peer, message, self._time_ms)
 
     def _on_heartbeat_reply(self, peer: Peer, message: HeartbeatReply) -> None:
@@ -229,23 +230,23 @@ class Replica:
     def _on_snapshot_chunk(self, peer: Peer, message: SnapshotChunk) -> None:
         self._catch_up.on_snapshot_chunk(peer, message, self._now_s)
         if (taken := self._outbox.chunks_received) and taken[-1].is_last:
-            self._standing.on_installing(taken[-1].applied_through)
+            self._local_state.on_installing(taken[-1].applied_through)
 
     def _on_prepare(self, sender: NodeId, message: Prepare) -> None:
         promise_before = self._acceptor.promise
         self._acceptor.on_prepare(sender, message)
         self._leadership.on_promised(promise_before, self._now_s)
-        if message.ballot.round >= self._standing.rounds_end:
-            self._members.keep_early(self._peers[sender], message)
+        if message.ballot.round >= self._local_state.rounds_end:
+            self._members.defer_prepare(self._peers[sender], message)
 
     def _on_accept(self, sender: NodeId, message: Accept) -> None:
         promise_before = self._acceptor.promise
         self._acceptor.on_accept(sender, message)
         self._leadership.on_promised(promise_before, self._now_s)
         if sender != self.node:
-            self._hear_leader(self._peers[sender], message.ballot, message.chosen_through)
+            self._on_leader_message(self._peers[sender], message.ballot, message.chosen_through)
 
-    def _hear_leader(self, peer: Peer, ballot: Ballot, chosen_through: Slot) -> None:
+    def _on_leader_message(self, peer: Peer, ballot: Ballot, chosen_through: Slot) -> None:
         """Process the ballot and commit position that a leader sends with each Accept and Heartbeat.
 
         The learner ignores a ballot above this node's promise. No slot was accepted here at that ballot (P6), and its
@@ -273,7 +274,7 @@ class Replica:
             self._catch_up.on_position(peer, message.chosen_through, message.compacted_through)
             if message.ballot == self._proposer.ballot:
                 self._log_time.on_promise(peer, message.time_ms, self._proposer.began_at_s)
-                self._election.hearing.on_promise(peer, message)
+                self._election.failure_detector.on_promise(peer, message)
         before = self._proposer.role
         self._proposer.on_promise(sender, message)
         if self._proposer.role is Role.CATCHING_UP and before is not Role.CATCHING_UP:
@@ -289,19 +290,19 @@ class Replica:
 
     def on_doubted(self, *, is_doubted: bool) -> None:
         """Suspend or resume voting, even for this node's own proposals, while a disk rollback is suspected (P9)."""
-        self._standing.on_doubted(is_doubted=is_doubted)
+        self._local_state.on_doubted(is_doubted=is_doubted)
         if is_doubted:
             self._leadership.step_down("it may have forgotten what it said")
 
     def await_peers(self, peers: Sequence[NodeId]) -> None:
         """Withhold the vote while ``peers`` may still report that this node was reformatted (P9)."""
-        self._standing.on_peers_awaited(peers)
+        self._local_state.on_peers_awaited(peers)
         if peers:
             self._leadership.step_down("its directory may have been formatted anew")
 
     def abstain(self, reason: str) -> None:
         """Stop voting until this process exits (P9)."""
-        self._standing.on_distrusted(reason)
+        self._local_state.on_abstained(reason)
         self._leadership.step_down(reason)
 
     def on_link_opened(self, peer: NodeId) -> None:
@@ -330,7 +331,7 @@ class Replica:
             self._check_between_inputs()
         for written in self._pending_writes.settle(ticket, self._now_s):
             self._learner.on_durable(written.records)
-            for slot in self._standing.on_stored(written.records):
+            for slot in self._local_state.on_stored(written.records):
                 self._catch_up.forget_lacking()
                 self._outbox.notice(NoticeKind.DAMAGE_REPAIRED, slot=slot)
             self._outbox.sends.extend(written.held)
@@ -341,23 +342,23 @@ class Replica:
 
     def on_slot_damaged(self, slot: Slot) -> None:
         """Record that the log record of ``slot`` failed its checksum, so that it is repaired from a peer (P10)."""
-        self._standing.on_damaged(slot)
+        self._local_state.on_damaged(slot)
 
     def on_applied(self, applied_through: Slot, digest_slot: Slot, digest: bytes, log_time_ms: int = 0) -> None:
         """Record the state machine's position and log time, and its ``digest`` at ``digest_slot``."""
-        self._fitness.on_applied(has_progressed=applied_through != self._standing.applied_through)
-        self._standing.on_applied(applied_through)
+        self._fitness.on_applied(has_progressed=applied_through != self._local_state.applied_through)
+        self._local_state.on_applied(applied_through)
         self._log_time.on_stamp(log_time_ms)
         self._divergence.on_digest(digest_slot, digest)
 
     def on_compacted(self, compacted_through: Slot) -> None:
         """Record a log compaction. It passes ``chosen_through`` only while a snapshot is being installed."""
-        self._standing.on_compacted(min(compacted_through, self._standing.chosen_through))
+        self._local_state.on_compacted(min(compacted_through, self._local_state.chosen_through))
         self._catch_up.forget_lacking()
 
     def on_chunk_stored(self, snapshot: bytes, position: int) -> None:
         """Request the chunk of ``snapshot`` at ``position``. Earlier bytes are stored; a corrupt snapshot has none."""
-        self._standing.on_installing(BEFORE_LOG)
+        self._local_state.on_installing(BEFORE_LOG)
         self._catch_up.on_chunk_stored(snapshot, position, self._now_s)
 
     def on_state_replaced(self) -> None:
@@ -369,38 +370,38 @@ class Replica:
 
         ``membership`` is the one stored in the snapshot, or None if the membership has never changed (M12).
         """
-        before, applied_before = self._standing.chosen_through, self._standing.applied_through
-        self._standing.on_installed(applied_through)
-        self._fitness.on_applied(has_progressed=self._standing.applied_through != applied_before)
-        if self._standing.chosen_through > before:
+        before, applied_before = self._local_state.chosen_through, self._local_state.applied_through
+        self._local_state.on_installed(applied_through)
+        self._fitness.on_applied(has_progressed=self._local_state.applied_through != applied_before)
+        if self._local_state.chosen_through > before:
             self._learner.on_installed()
             self._acceptor.forget_chosen(before)
         self._catch_up.end_transfer()
-        if membership is not None and membership.version > self._standing.membership.version:
+        if membership is not None and membership.version > self._local_state.membership.version:
             self._adopt(membership, applied_through)
             self._members.go_on(self._now_s)
         self._advance()
         self._lead_if_ready()
         self._handle_local()
-        self._answer_early()
+        self._answer_deferred_prepare()
 
     def on_state_skipped(self) -> None:
         """End a transfer whose snapshot was not installed because this node had applied as much in the meantime."""
-        self._standing.on_installing(BEFORE_LOG)
+        self._local_state.on_installing(BEFORE_LOG)
         self._catch_up.end_transfer()
 
     def on_storage_full(self, is_full: bool) -> None:
         """Record whether the disk is nearly full. If it is, refuse new commands and try to transfer leadership."""
         self._fitness.is_full = is_full
         self._waiting.is_full = is_full
-        self._leadership.give_way()
+        self._leadership.transfer_if_unfit()
 
     # --- effects ---
 
     def take_effects(self) -> Effects:
         """End the turn and return the work that the driver must do. Each effect is returned once."""
         if self._proposer.is_leading:
-            if self._waiting.queue and self._proposer.can_propose and self._waiting.is_ripe(self._now_s):
+            if self._waiting.queue and self._proposer.can_propose and self._waiting.is_batch_ready(self._now_s):
                 self._proposer.fill_window(self._log_time.next_stamp_ms())
             if self._reads.is_busy and not self._proposer.has_adopted_stop:  # M13
                 self._reads.begin_round(
@@ -410,9 +411,9 @@ class Replica:
         is_behind = self._catch_up.is_behind
         if is_behind:
             self._catch_up.ask(self._now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
-        if not self._standing.is_voting:
+        if not self._local_state.is_voting:
             self._catch_up.listen()
-        self._leadership.tell_leader()
+        self._leadership.report_leader_change()
         is_checked = self._is_checked and (self._has_input or not self._outbox.is_empty)  # else it waits for the next
         ticket, write, after_write = self._pending_writes.enter(self._outbox, self._now_s)
         effects = self._outbox.take(ticket, write, after_write, self._next_deadline_s(self._now_s, is_behind=is_behind))
@@ -455,16 +456,16 @@ class Replica:
 
     def _advance(self) -> None:
         """Release the slots that are now chosen and durable here, and adopt any membership change among them."""
-        before = self._standing.chosen_through
+        before = self._local_state.chosen_through
         through = self._learner.advance()
         if through == before:
             return
-        self._standing.on_chosen(through)
+        self._local_state.on_chosen(through)
         released = self._outbox.release[-(through - before) :]
-        self._teacher.on_released(released)
+        self._responder.on_released(released)
         for record in released:
             membership = decode_membership(record.value)
-            if membership is not None and membership.follows(self._standing.membership):
+            if membership is not None and membership.follows(self._local_state.membership):
                 self._adopt(membership, record.slot)
             self._log_time.on_stamp(stamp_of(record.value))
         self._acceptor.forget_chosen(before)
@@ -472,16 +473,16 @@ class Replica:
         self._lead_if_ready()
         if self._outbox.local:
             self._handle_local()
-        self._answer_early()
+        self._answer_deferred_prepare()
 
     def _adopt(self, membership: Membership, slot: Slot) -> None:
         self._members.leave(membership, slot, self._close)
-        self._standing.on_membership(membership, slot)
+        self._local_state.on_membership(membership, slot)
         self._members.enter(slot, self._now_s)
 
-    def _answer_early(self) -> None:
-        """Answer a Prepare that arrived before its membership took effect here. Call after local messages are handled."""
-        if (early := self._members.take_early()) is not None:
+    def _answer_deferred_prepare(self) -> None:
+        """Answer a Prepare that arrived before its membership took effect here. Call after handling local messages."""
+        if (early := self._members.take_deferred_prepare()) is not None:
             self._dispatch(*early)
 
     # --- client and operator requests ---
@@ -529,25 +530,25 @@ class Replica:
         """Send ``target`` the slots that the driver read for ``Effects.slot_reads``; empty if none was readable."""
         peer = self._peers.get(target) or self._peers.guests.get(target)
         if peer is not None:
-            self._teacher.on_slots_read(peer, slots)
+            self._responder.on_slots_read(peer, slots)
 
     @property
     def spared_through(self) -> Slot:
         """The last slot that no other member needs from this log. It may be compacted once the state is durable."""
-        return spared_through(self._standing, self._peers)
+        return spared_through(self._local_state, self._peers)
 
     def floor_for(self, witness: NodeId, installed_through: Slot) -> Slot:
         """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
 
         ``installed_through`` is the slot of the last snapshot that this node installed from a peer, if any.
         """
-        return floor_for(self._standing, self._peers, witness, installed_through, is_settled=self.is_settled)
+        return floor_for(self._local_state, self._peers, witness, installed_through, is_settled=self.is_settled)
 
     # --- status ---
 
     @property
     def membership(self) -> Membership:
-        return self._standing.membership
+        return self._local_state.membership
 
     @property
     def is_storage_full(self) -> bool:
@@ -560,21 +561,21 @@ class Replica:
 
     @property
     def is_voting(self) -> bool:
-        return self._standing.is_voting
+        return self._local_state.is_voting
 
     @property
     def problem(self) -> str:
         """Why this node abstains or is stalled; empty if it is healthy."""
-        return self._standing.abstain_reason or self._fitness.problem
+        return self._local_state.abstain_reason or self._fitness.problem
 
     @property
     def memory(self) -> Watermark:
         """This node's watermark, which peers' records are compared with to detect a rollback. Empty if it abstains."""
-        return NO_MEMORY if self._standing.abstain_reason else self._acceptor.memory
+        return NO_MEMORY if self._local_state.abstain_reason else self._acceptor.memory
 
     def is_damaged(self, slot: Slot) -> bool:
         """Return whether the log record of ``slot`` is known to be corrupt, so that rereading it is useless."""
-        return slot in self._standing.damaged
+        return slot in self._local_state.damaged
 
     @property
     def leader(self) -> NodeId | None:
@@ -617,7 +618,7 @@ class Replica:
 
         The slot distinguishes this node's proposal from an identical one made by a later leader.
         """
-        return self._proposer.last_change == (self._standing.changed_at, self._standing.membership)
+        return self._proposer.last_change == (self._local_state.changed_at, self._local_state.membership)
 
     @property
     def established_at(self) -> Slot | None:
@@ -630,7 +631,7 @@ class Replica:
 
     @property
     def chosen_through(self) -> Slot:
-        return self._standing.chosen_through
+        return self._local_state.chosen_through
 
     @property
     def contradiction(self) -> Contradiction | None:
@@ -658,7 +659,7 @@ class Replica:
 
     @property
     def compacted_through(self) -> Slot:
-        return self._standing.compacted_through
+        return self._local_state.compacted_through
 
     @property
     def goal(self) -> Slot:
@@ -698,8 +699,8 @@ class Replica:
 
     def check_invariants(self) -> None:
         """Check that the state of all roles is consistent. An ``AssertionError`` means a bug in the core."""
-        self._standing.check_invariants()
-        self._peers.check_invariants(self._standing.membership)
+        self._local_state.check_invariants()
+        self._peers.check_invariants(self._local_state.membership)
         self._acceptor.check_invariants()
         self._proposer.check_invariants()
         self._waiting.check_invariants()

@@ -24,13 +24,13 @@ from replog.paxos.shared.peers import Peer, Peers
 
 from .snapshot_fetch import Transfer
 
-FROM_NOTHING_SLOTS_MAX: Final = 256
+EMPTY_LOG_LAG_SLOTS_MAX: Final = 256
 """A node with an empty log fetches a snapshot if it is more than this many slots behind, even if peers have the full
 log. Applying a million commands takes a minute, while their snapshot arrives in seconds.
 """
 
 
-class _Question(NamedTuple):
+class _PendingRequest(NamedTuple):
     """An unanswered LearnRequest."""
 
     peer: Peer
@@ -44,24 +44,24 @@ class CatchUp:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         peers: Peers,
         checksum: Callable[[bytes], int],
         random: random_module.Random,
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self._checksum = checksum
         self._random = random
         self.damaged_received_count = 0
-        self._goal = standing.chosen_through
-        self._question: _Question | None = None
+        self._goal = local_state.chosen_through
+        self._request: _PendingRequest | None = None
         self._transfer: Transfer | None = None
-        self._given_up: Transfer | None = None
+        self._abandoned_transfer: Transfer | None = None
         """The last snapshot transfer that timed out. It resumes if the same peer is selected again."""
-        self._awaited: _Question | None = None
+        self._awaited: _PendingRequest | None = None
         """The long-poll request for the next slot, which the peer answers when that slot is chosen."""
         self._retry_at_s = 0.0
         self._wanted = BEFORE_LOG
@@ -71,16 +71,16 @@ class CatchUp:
     @property
     def goal(self) -> Slot:
         """The highest slot that this node or any peer has reported as chosen."""
-        return max(self._goal, self._standing.chosen_through)
+        return max(self._goal, self._local_state.chosen_through)
 
     @property
     def is_behind(self) -> bool:
-        return self._goal > self._standing.chosen_through or bool(self._standing.damaged)
+        return self._goal > self._local_state.chosen_through or bool(self._local_state.damaged)
 
     @property
     def next_wanted(self) -> Slot:
         """The first slot that is neither known to be chosen nor already received by catch-up."""
-        return Slot(self._standing.taught_through + 1)
+        return Slot(self._local_state.received_through + 1)
 
     @property
     def fetched_bytes(self) -> int | None:
@@ -88,8 +88,8 @@ class CatchUp:
         return None if self._transfer is None else self._transfer.position
 
     def sizes(self) -> list[Size]:
-        lacked = max((len(peer.lacks) for peer in self._peers.all_heard), default=0)
-        return [Size("slots that a peer lacks", lacked, len(self._standing.damaged) + 1)]
+        lacked = max((len(peer.lacks) for peer in self._peers.members_and_guests), default=0)
+        return [Size("slots that a peer lacks", lacked, len(self._local_state.damaged) + 1)]
 
     # --- peers' positions ---
 
@@ -109,18 +109,18 @@ class CatchUp:
 
     def on_below_floor(self, peer: Peer, message: BelowFloor) -> None:
         self.on_position(peer, message.chosen_through, message.compacted_through)
-        if self._question is not None and self._question.peer is peer:
-            self._question = None
+        if self._request is not None and self._request.peer is peer:
+            self._request = None
 
     def on_learn(self, peer: Peer, message: Learn) -> None:
         """Complete the pending request. An empty reply means that the peer cannot read the slot either."""
         self.on_position(peer, message.chosen_through)
-        question = self._question
+        question = self._request
         if question is None or question.peer is not peer:
             return
-        self._question = None
+        self._request = None
         if any(record.slot == question.slot for record in message.slots):
-            for other in self._peers.all_heard:
+            for other in self._peers.members_and_guests:
                 other.is_silent = False
                 other.lacks.discard(question.slot)
         elif message.slots:
@@ -131,13 +131,13 @@ class CatchUp:
 
     def forget_lacking(self) -> None:
         """Forget which peers are missing a slot once this node no longer needs that slot."""
-        self._peers.keep_lacking(self._standing.taught_through, self._standing.damaged)
+        self._peers.keep_lacking(self._local_state.received_through, self._local_state.damaged)
 
     def on_link_closed(self, peer: Peer, now_s: float) -> None:
         if self._awaited is not None and self._awaited.peer is peer:
             self._awaited = None
-        if self._question is not None and self._question.peer is peer:
-            self._give_up_question()
+        if self._request is not None and self._request.peer is peer:
+            self._abandon_request()
         if self._transfer is not None and self._transfer.peer is peer:
             self._transfer.on_link_closed()
             self._retry_at_s = now_s
@@ -151,8 +151,8 @@ class CatchUp:
         commit position. In that case, or if ``listen`` has already requested the slot, the request is delayed by
         ``resend_interval_s``.
         """
-        assert self._question is None or self._transfer is None, (self._question, self._transfer)
-        asked = self._question or self._transfer
+        assert self._request is None or self._transfer is None, (self._request, self._transfer)
+        asked = self._request or self._transfer
         if asked is not None and asked.peer.is_answer_arriving:
             self._retry_at_s = max(self._retry_at_s, now_s + self._options.resend_interval_s)
         if self._transfer is not None:
@@ -161,14 +161,14 @@ class CatchUp:
         if self.next_wanted != self._wanted:
             self._wanted = self.next_wanted
             self._wanted_since_s = now_s
-        if self._question is not None:
+        if self._request is not None:
             if now_s < self._retry_at_s:
                 return
-            self._give_up_question()
+            self._abandon_request()
             holds_next = False
-        if self._standing.damaged and now_s >= self._repair_at_s and self._ask_repair(now_s):
+        if self._local_state.damaged and now_s >= self._repair_at_s and self._ask_repair(now_s):
             return
-        if not self._has_room or self._goal <= self._standing.taught_through:
+        if not self._has_room or self._goal <= self._local_state.received_through:
             return
         is_told = holds_next or self._is_awaited()
         if not is_told or now_s >= self._wanted_since_s + self._options.resend_interval_s:
@@ -185,22 +185,22 @@ class CatchUp:
         heard = [peer for peer in self._peers.voters if peer.reply is not None]
         followers = [peer for peer in heard if peer.reply is not None and not peer.reply.is_leading]
         if heard:
-            self._awaited = _Question(self._random.choice(followers or heard), wanted)
+            self._awaited = _PendingRequest(self._random.choice(followers or heard), wanted)
             through = Slot(wanted + self._options.piece_slots_max - 1)
             self._outbox.send(self._awaited.peer.node, LearnRequest(wanted, through))
 
     def _is_awaited(self) -> bool:
         return self._awaited is not None and self._awaited.slot == self.next_wanted
 
-    def _give_up_question(self) -> None:
-        assert self._question is not None
-        self._question.peer.is_silent = True
-        self._question = None
+    def _abandon_request(self) -> None:
+        assert self._request is not None
+        self._request.peer.is_silent = True
+        self._request = None
 
     @property
     def _has_room(self) -> bool:
         """Whether enough received slots are durable to request more. This backpressure bounds memory."""
-        return self._standing.taught_through - self._standing.chosen_through < self._options.piece_slots_max
+        return self._local_state.received_through - self._local_state.chosen_through < self._options.piece_slots_max
 
     def _ask_repair(self, now_s: float) -> bool:
         """Request the first corrupt slot that a peer may have or that blocks the state machine. Return whether one was.
@@ -208,12 +208,12 @@ class CatchUp:
         The request includes the corrupt slots that follow closely. Repairs are rate limited, even when no peer can
         help, because very many slots may be corrupt and normal catch-up must continue in between.
         """
-        applied_through = self._standing.applied_through
-        if not (ahead := self._peers.ahead(min(self._standing.damaged))):
+        applied_through = self._local_state.applied_through
+        if not (ahead := self._peers.ahead(min(self._local_state.damaged))):
             return False
         self._repair_at_s = now_s + 2 * self._options.resend_interval_s
         gone_through = min(applied_through, *(peer.compacted_through for peer in ahead))
-        damaged = sorted(slot for slot in self._standing.damaged if slot > gone_through)
+        damaged = sorted(slot for slot in self._local_state.damaged if slot > gone_through)
         for index, slot in enumerate(damaged):
             if slot > applied_through or self._able(slot, self._peers.ahead(slot)):
                 last = bisect_left(damaged, slot + self._options.piece_slots_max, index) - 1
@@ -221,9 +221,9 @@ class CatchUp:
         return False
 
     def _able(self, slot: Slot, ahead: list[Peer]) -> list[Peer]:
-        if slot <= self._standing.compacted_through:
+        if slot <= self._local_state.compacted_through:
             return []  # the slot is compacted here but not applied, so only a snapshot helps
-        if self._standing.taught_through == BEFORE_LOG and self._goal > FROM_NOTHING_SLOTS_MAX:
+        if self._local_state.received_through == BEFORE_LOG and self._goal > EMPTY_LOG_LAG_SLOTS_MAX:
             return []
         return [peer for peer in ahead if not peer.is_without(slot)]
 
@@ -238,10 +238,10 @@ class CatchUp:
         if not fresh:
             if now_s < self._retry_at_s:
                 return False  # every peer that has the slot timed out; wait before retrying
-            if slot <= self._standing.applied_through:
+            if slot <= self._local_state.applied_through:
                 fresh = able  # already applied, so a snapshot is useless; retry the unresponsive peers
             elif all(peer.is_silent for peer in ahead):
-                for peer in self._peers.all_heard:
+                for peer in self._peers.members_and_guests:
                     peer.is_silent = False
                 fresh = able
         if not fresh:
@@ -249,27 +249,27 @@ class CatchUp:
                 self._begin_transfer(sources, now_s)
             return bool(sources)
         peer = self._random.choice(fresh)
-        self._question = _Question(peer, slot)
+        self._request = _PendingRequest(peer, slot)
         self._retry_at_s = now_s + self._options.resend_interval_s
-        peer.questioned_round = peer.asked_round
+        peer.requested_round = peer.asked_round
         self._outbox.send(peer.node, LearnRequest(slot, through))
         return True
 
     # --- snapshot transfer: the core tracks offsets, and the driver reads and stores the bytes ---
 
     def _begin_transfer(self, ahead: list[Peer], now_s: float) -> None:
-        """Start fetching a snapshot from the best peer in ``ahead``. Each has applied the missing slot, or soon will."""
-        peer = max(ahead, key=Peer.fitness_as_source)
-        before = self._given_up
+        """Fetch a snapshot from the best peer in ``ahead``. Each has applied the missing slot, or soon will."""
+        peer = max(ahead, key=Peer.snapshot_source_rank)
+        before = self._abandoned_transfer
         self._transfer = Transfer(peer, self._options.resend_interval_s) if before is None else before.go_on(peer)
-        chosen_through = self._standing.chosen_through
+        chosen_through = self._local_state.chosen_through
         self._outbox.notice(NoticeKind.STATE_TRANSFER_BEGAN, peer=peer.node, chosen_through=chosen_through)
         self._fetch(self._transfer, self._transfer.want_next(now_s), now_s)
 
     def _fetch(self, transfer: Transfer, question: FetchSnapshot, now_s: float) -> None:
         self._retry_at_s = now_s + transfer.wait_s
-        transfer.peer.questioned_round = transfer.peer.asked_round
-        self._outbox.send(transfer.peer.node, structs.replace(question, is_witness=self._standing.is_witness))
+        transfer.peer.requested_round = transfer.peer.asked_round
+        self._outbox.send(transfer.peer.node, structs.replace(question, is_witness=self._local_state.is_witness))
 
     def _continue_transfer(self, now_s: float) -> None:
         transfer = self._transfer
@@ -277,13 +277,15 @@ class CatchUp:
         if transfer.is_storing or now_s < self._retry_at_s:
             return
         transfer.on_no_answer()
-        heard = [] if self._standing.damaged else self._able(self.next_wanted, self._peers.answering(self.next_wanted))
+        heard = (
+            [] if self._local_state.damaged else self._able(self.next_wanted, self._peers.answering(self.next_wanted))
+        )
         if heard or transfer.failures > self._options.election_rounds:
             transfer.peer.is_silent = True
             for peer in heard:  # their logs have the slot; perhaps only a request was lost
                 peer.is_silent = False
             # a witness's timeout is not caused by a slow connection, so its transfer is not resumed
-            self._given_up = None if self._standing.is_witness else transfer
+            self._abandoned_transfer = None if self._local_state.is_witness else transfer
             self._transfer = None
         else:
             self._fetch(transfer, transfer.question, now_s)
@@ -296,8 +298,8 @@ class CatchUp:
         if self._checksum(message.data) != message.crc:
             self.damaged_received_count += 1
             return
-        if not self._is_of_use(message.applied_through):
-            self._transfer = self._given_up = None  # the snapshot is older than this node's log
+        if not self._is_snapshot_useful(message.applied_through):
+            self._transfer = self._abandoned_transfer = None  # the snapshot is older than this node's log
             self._peers.forget_lacking()
             return
         transfer.take(message, now_s)
@@ -305,11 +307,11 @@ class CatchUp:
             ReceivedChunk(message.snapshot, message.applied_through, message.position, message.is_last, message.data)
         )
 
-    def _is_of_use(self, applied_through: Slot) -> bool:
+    def _is_snapshot_useful(self, applied_through: Slot) -> bool:
         """Return whether a snapshot at this slot is ahead of the log, or covers a corrupt slot that is not applied."""
-        standing = self._standing
-        stuck_at = min((slot for slot in standing.damaged if slot > standing.applied_through), default=None)
-        return applied_through > standing.chosen_through or (stuck_at is not None and applied_through >= stuck_at)
+        local_state = self._local_state
+        stuck_at = min((slot for slot in local_state.damaged if slot > local_state.applied_through), default=None)
+        return applied_through > local_state.chosen_through or (stuck_at is not None and applied_through >= stuck_at)
 
     def on_chunk_stored(self, snapshot: bytes, position: int, now_s: float) -> None:
         transfer = self._transfer
@@ -321,17 +323,17 @@ class CatchUp:
 
     def end_transfer(self) -> None:
         """End the snapshot transfer, installed or not. Slots that are still missing are requested again."""
-        self._transfer = self._given_up = None
-        self._question = None
+        self._transfer = self._abandoned_transfer = None
+        self._request = None
         self._retry_at_s = 0.0
         self._peers.forget_lacking()
 
     def check_invariants(self) -> None:
         """Assert that at most one request is in flight, and that the applied position is justified."""
-        assert self._question is None or self._transfer is None, (self._question, self._transfer)
-        assert self._question is None or not self._question.peer.is_link_closed, self._question
+        assert self._request is None or self._transfer is None, (self._request, self._transfer)
+        assert self._request is None or not self._request.peer.is_link_closed, self._request
         # P7: an applied slot was released, or is part of the snapshot that is being installed.
-        applied_through = self._standing.applied_through
-        if applied_through > self._standing.chosen_through:
-            assert self._transfer is not None, (applied_through, self._standing.chosen_through)
+        applied_through = self._local_state.applied_through
+        if applied_through > self._local_state.chosen_through:
+            assert self._transfer is not None, (applied_through, self._local_state.chosen_through)
             assert applied_through <= self._transfer.applied_through, (applied_through, self._transfer)

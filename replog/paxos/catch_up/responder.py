@@ -21,24 +21,24 @@ from replog.paxos.shared.peers import Peer
 class CatchUpResponder:
     """Answers peers' LearnRequests from this node's log."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._listeners: list[Peer] = []
         """The peers that wait for a slot to be chosen. Some may have disconnected since."""
 
     def on_learn_request(self, peer: Peer, message: LearnRequest) -> None:
         """Schedule a log read for the request, reply that the slots are compacted, or wait until they are chosen."""
-        chosen_through, compacted_through = self._standing.chosen_through, self._standing.compacted_through
+        chosen_through, compacted_through = self._local_state.chosen_through, self._local_state.compacted_through
         if message.from_slot <= compacted_through:
             self._outbox.send(peer.node, BelowFloor(compacted_through, chosen_through))
         elif message.from_slot > chosen_through:
             peer.awaits = message.from_slot
             if peer not in self._listeners:
                 self._listeners.append(peer)
-        elif not peer.is_read_for:
-            peer.is_read_for = True
+        elif not peer.has_pending_read:
+            peer.has_pending_read = True
             self._outbox.slot_reads.append(
                 ReadSlots(
                     peer.node,
@@ -55,7 +55,7 @@ class CatchUpResponder:
             return
         listeners, self._listeners = self._listeners, []
         for peer in listeners:
-            if peer.awaits > self._standing.chosen_through:
+            if peer.awaits > self._local_state.chosen_through:
                 self._listeners.append(peer)
             elif peer.awaits >= records[0].slot:
                 self._tell(peer, records[peer.awaits - records[0].slot :])
@@ -64,10 +64,10 @@ class CatchUpResponder:
         peer.awaits = BEFORE_LOG
         options = self._options
         piece = split_by_size(records, slots_max=options.piece_slots_max, bytes_max=options.piece_bytes_max)[0]
-        self._outbox.send(peer.node, Learn(self._standing.chosen_through, tuple(piece)))
+        self._outbox.send(peer.node, Learn(self._local_state.chosen_through, tuple(piece)))
 
     def on_slots_read(self, peer: Peer, slots: Sequence[AcceptedSlot]) -> None:
         """Send a peer the slots that were read for it; ``slots`` is empty if none was readable."""
-        assert not slots or slots[-1].slot <= self._standing.chosen_through, slots[-1]  # P8
-        peer.is_read_for = False
-        self._outbox.send(peer.node, Learn(self._standing.chosen_through, tuple(slots)))
+        assert not slots or slots[-1].slot <= self._local_state.chosen_through, slots[-1]  # P8
+        peer.has_pending_read = False
+        self._outbox.send(peer.node, Learn(self._local_state.chosen_through, tuple(slots)))

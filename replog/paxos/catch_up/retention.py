@@ -19,34 +19,34 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.peers import Peers
 
 
-def _held(standing: LocalState, peers: Peers, nodes: Iterable[NodeId]) -> Slot:
+def _held(local_state: LocalState, peers: Peers, nodes: Iterable[NodeId]) -> Slot:
     """Return the last slot up to which all of ``nodes`` have reported having the log."""
-    held = (standing.chosen_through if node == standing.node else peers[node].held_through for node in nodes)
+    held = (local_state.chosen_through if node == local_state.node else peers[node].held_through for node in nodes)
     return min(held, default=BEFORE_LOG)
 
 
-def held_by_states(standing: LocalState, peers: Peers) -> Slot:
+def held_by_full_voters(local_state: LocalState, peers: Peers) -> Slot:
     """Return the last slot up to which every voter that is not a witness has the log."""
-    return _held(standing, peers, standing.membership.states)
+    return _held(local_state, peers, local_state.membership.states)
 
 
-def spared_through(standing: LocalState, peers: Peers) -> Slot:
+def spared_through(local_state: LocalState, peers: Peers) -> Slot:
     """Return the last slot that may be compacted once this node's state includes it (W1, W2).
 
     A removed node compacts nothing, because the cluster may still need its log (M9).
     """
-    if standing.node not in standing.membership.members:
+    if local_state.node not in local_state.membership.members:
         return BEFORE_LOG
-    if not standing.witnesses:
-        return standing.chosen_through
-    held = held_by_states(standing, peers)
-    if not standing.is_witness:
-        held = max(held, _held(standing, peers, standing.witnesses))
-    return min(held, standing.chosen_through)
+    if not local_state.witnesses:
+        return local_state.chosen_through
+    held = held_by_full_voters(local_state, peers)
+    if not local_state.is_witness:
+        held = max(held, _held(local_state, peers, local_state.witnesses))
+    return min(held, local_state.chosen_through)
 
 
 def floor_for(
-    standing: LocalState, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
+    local_state: LocalState, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
 ) -> Slot:
     """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
 
@@ -55,11 +55,11 @@ def floor_for(
     have reached that point. W2 guarantees that they have if the witness never had the compacted slots, unless this node
     compacted them to install a peer's snapshot (``installed_through``).
     """
-    if witness not in standing.membership.members and not is_settled:
+    if witness not in local_state.membership.members and not is_settled:
         return BEFORE_LOG
-    if not standing.membership.is_voter(witness):
-        return standing.chosen_through
-    floor, asker = standing.compacted_through, peers[witness]
+    if not local_state.membership.is_voter(witness):
+        return local_state.chosen_through
+    floor, asker = local_state.compacted_through, peers[witness]
     has_never_had = asker.reply is not None and asker.held_through < floor
-    is_held = (has_never_had and floor > installed_through) or held_by_states(standing, peers) >= floor
+    is_held = (has_never_had and floor > installed_through) or held_by_full_voters(local_state, peers) >= floor
     return floor if is_held else BEFORE_LOG

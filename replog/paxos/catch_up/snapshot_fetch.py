@@ -66,7 +66,7 @@ class Transfer:
         self._late_count = 0
 
     def is_next(self, chunk: SnapshotChunk) -> bool:
-        """Return whether ``chunk`` is the expected one. A sender that closed the snapshot starts another at offset 0."""
+        """Return whether ``chunk`` is expected. A sender that closed the snapshot starts another at offset 0."""
         is_other = chunk.snapshot != self.snapshot
         if is_other and self._late_count:
             self._late_count -= 1

@@ -35,7 +35,7 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer, Peers
 
-from .failure_detector import DISKS_PATIENCE_MAX, QUARTERS, FailureDetector
+from .failure_detector import PROMISE_BACKOFF_MAX, QUARTERS, FailureDetector
 
 
 class Election:
@@ -45,17 +45,17 @@ class Election:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         peers: Peers,
         random: random_module.Random,
         now_s: float,
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self._random = random
-        self.hearing = FailureDetector(options, outbox, standing, peers)
+        self.failure_detector = FailureDetector(options, outbox, local_state, peers)
         self.round = 0
         self.is_happy = False
         self.leader: NodeId | None = None
@@ -69,7 +69,7 @@ class Election:
         """The start times of the recent rounds whose replies still count."""
         self._suspicious_from = 0
         """The first round after the leader was lost. Replies to earlier rounds are ignored."""
-        self._is_excused = False
+        self._is_round_extended = False
         """Whether the current round has already been extended because this process was paused."""
         self._unhappy_rounds = 0
         self._is_suspicious = False
@@ -90,24 +90,24 @@ class Election:
         self._asked_at_s.append(now_s)
         while self._asked_at_s[0] < now_s - self._options.election_timeout_s:
             self._asked_at_s.popleft()
-        if self.hearing.is_arriving_from(self._promise):
+        if self.failure_detector.is_arriving_from(self._promise):
             self._heard_round = self.round
-        follows = self._promise if (self.is_led or self._is_backed) and self._standing.is_voting else BALLOT_ZERO
+        follows = self._promise if (self.is_led or self._is_backed) and self._local_state.is_voting else BALLOT_ZERO
         heartbeat = Heartbeat(self.round, leading, chosen_through, follows)
         for peer in self._peers.values():
             peer.begin_round(self.round)
             self._outbox.send(peer.node, heartbeat)
 
-    def has_been_held_up(self, now_s: float) -> bool:
+    def extend_round_if_paused(self, now_s: float) -> bool:
         """Return whether this process was paused past the end of the round, and if so extend the round once.
 
         The extension lets queued heartbeats be read before any peer is suspected.
         """
         interval_s = self._options.heartbeat_interval_s
-        if self._is_excused or now_s < self.round_at_s + interval_s / 4:
-            self._is_excused = False
+        if self._is_round_extended or now_s < self.round_at_s + interval_s / 4:
+            self._is_round_extended = False
             return False
-        self._is_excused = True
+        self._is_round_extended = True
         self.round_at_s = now_s + interval_s / 16
         return True
 
@@ -116,12 +116,12 @@ class Election:
 
         A ballot of a later era is ignored. This node must first learn that membership, which says who may lead (M3).
         """
-        if ballot > self.highest_seen and ballot.round < self._standing.rounds_end:
+        if ballot > self.highest_seen and ballot.round < self._local_state.rounds_end:
             self.highest_seen = ballot
 
     def on_reply(self, peer: Peer, message: HeartbeatReply) -> bool:
         """Record a heartbeat reply and return True, unless it is too old or superseded or its connection has closed."""
-        self.hearing.on_answered(peer, message.round, self.round)
+        self.failure_detector.on_answered(peer, message.round, self.round)
         if message.is_voting:
             self.note_ballot(message.promise)  # the promise of a non-voter blocks no ballot (P9)
         first = max(self.round - len(self._asked_at_s) + 1, self._suspicious_from)
@@ -133,7 +133,7 @@ class Election:
 
     def count_silence(self) -> None:
         """Update how long each peer has been silent. Call at the end of a round."""
-        self.hearing.count_silence(1 if self._is_suspicious else QUARTERS)
+        self.failure_detector.count_silence(1 if self._is_suspicious else QUARTERS)
 
     def _replies(self, *, since: int) -> dict[NodeId, HeartbeatReply]:
         """Return each peer's latest reply, if it arrived in round ``since`` or later."""
@@ -144,14 +144,14 @@ class Election:
         }
 
     @property
-    def is_ready_to_judge(self) -> bool:
+    def can_end_round_early(self) -> bool:
         """Whether the round can end early: the leader is suspected, and every connected member has replied."""
         if not self._is_suspicious or self._judged_round == self.round:
             return False
         return all(peer.heard_round == self.round or peer.is_link_closed for peer in self._peers.values())
 
     def judge(
-        self, promise: Ballot, accepted_through: Slot = BEFORE_LOG, *, is_leading: bool, is_standing: bool = False
+        self, promise: Ballot, accepted_through: Slot = BEFORE_LOG, *, is_leading: bool, is_candidate: bool = False
     ) -> None:
         """Decide from this round's replies whether a live leader exists and which node it is. Runs once per round."""
         if self._judged_round == self.round:
@@ -164,11 +164,13 @@ class Election:
             self._stray_rounds = self._stray_rounds + 1 if self._is_voter_astray(promise, replies) else 0
         else:
             leaders = [n for n, reply in replies.items() if reply.is_leading and self._is_happy(reply)]
-            is_awaited = self.hearing.is_awaited(promise, accepted_through, self.round, is_standing=is_standing)
-            self._is_backed = is_standing and is_awaited
+            is_awaited = self.failure_detector.is_awaited(
+                promise, accepted_through, self.round, is_candidate=is_candidate
+            )
+            self._is_backed = is_candidate and is_awaited
             if is_awaited and not leaders:
-                self.is_happy = is_standing or self.leader is not None  # let a responsive election finish
-                self._calm_down()
+                self.is_happy = is_candidate or self.leader is not None  # let a responsive election finish
+                self._reset_timeout()
                 return
             self.is_happy = bool(leaders)
             best = max(leaders, key=lambda n: replies[n].promise, default=None)
@@ -178,7 +180,7 @@ class Election:
             elif self._unhappy_rounds >= self._options.election_rounds and self._heard_round < self.round - 1:
                 self.leader = None
         if self.is_happy:
-            self._calm_down()
+            self._reset_timeout()
         else:
             self._unhappy_rounds += 1
             if self._unhappy_rounds > QUARTERS * self._options.election_rounds:
@@ -186,12 +188,12 @@ class Election:
 
     def _is_happy(self, reply: HeartbeatReply) -> bool:
         """Return whether the reply reports a live leader. A leader of an earlier membership does not count."""
-        return reply.is_happy and reply.promise.round >= self._standing.rounds_begin
+        return reply.is_happy and reply.promise.round >= self._local_state.rounds_begin
 
     def _is_quorum(self, others: list[NodeId]) -> bool:
-        return self._standing.membership.is_quorum([*others, self._standing.node])
+        return self._local_state.membership.is_quorum([*others, self._local_state.node])
 
-    def _calm_down(self) -> None:
+    def _reset_timeout(self) -> None:
         self._unhappy_rounds = 0
         self._is_suspicious = False
         self.take_over_at_s = None
@@ -211,8 +213,8 @@ class Election:
     def on_promised(self, ballot: Ballot, now_s: float) -> None:
         """Reset the election timeout after this node has promised ``ballot``, so that the candidate can finish."""
         self.note_ballot(ballot)
-        self._calm_down()
-        if ballot.node != self._standing.node:
+        self._reset_timeout()
+        if ballot.node != self._local_state.node:
             self.leader = None
             self.is_happy = False
             self._heard_round = -1
@@ -220,7 +222,7 @@ class Election:
 
     def on_leader_heard(self, leader: NodeId) -> None:
         """Record ``leader`` as the current leader, after a message at the promised ballot or a higher one."""
-        assert leader != self._standing.node, leader
+        assert leader != self._local_state.node, leader
         self.leader = leader
         self._heard_round = self.round
 
@@ -235,17 +237,17 @@ class Election:
         self.is_happy = True
         self._judged_round = self.round  # this round's replies predate the new leader
         self._stray_rounds = 0
-        self._calm_down()
+        self._reset_timeout()
 
     def on_quorum_promised(self) -> None:
         """Reset the election timeout after a quorum has promised, so that this node has time to catch up."""
-        self.hearing.disks_patience = 1
-        self._calm_down()
+        self.failure_detector.promise_backoff = 1
+        self._reset_timeout()
 
     def on_abandoned(self) -> None:
         """Back off after a failed ballot: delay the next one, and wait twice as long for its promises."""
-        self.hearing.disks_patience = min(2 * self.hearing.disks_patience, DISKS_PATIENCE_MAX)
-        self._calm_down()
+        self.failure_detector.promise_backoff = min(2 * self.failure_detector.promise_backoff, PROMISE_BACKOFF_MAX)
+        self._reset_timeout()
         self.is_happy = False
         self._unhappy_rounds = self._options.election_rounds - 1
 
@@ -255,7 +257,7 @@ class Election:
         """Return whether this node has failed to reach a quorum for at least ``rounds`` rounds."""
         return self._unhappy_rounds >= rounds
 
-    def should_rise(self) -> bool:
+    def should_raise_ballot(self) -> bool:
         """Return whether the leader needs a higher ballot, because a voter has promised a higher one that has no
         leader.
 
@@ -265,7 +267,7 @@ class Election:
         return self._stray_rounds >= 2
 
     def _is_voter_astray(self, ballot: Ballot, replies: dict[NodeId, HeartbeatReply]) -> bool:
-        rounds_end = self._standing.rounds_end  # ballots of later eras do not compete with this one
+        rounds_end = self._local_state.rounds_end  # ballots of later eras do not compete with this one
         above = [reply for reply in replies.values() if reply.promise > ballot and reply.promise.round < rounds_end]
         is_led = any(reply.is_leading or reply.is_led for reply in above)
         return any(reply.is_voting for reply in above) and not is_led
@@ -299,7 +301,7 @@ class Election:
             has_waited = self._is_suspicious or self._unhappy_rounds >= rounds
         if not has_waited:
             return
-        own = self._rank(self._standing.node, accepted_through, is_able=is_able)
+        own = self._rank(self._local_state.node, accepted_through, is_able=is_able)
         ahead = sum(
             reply.is_voting and self._rank(node, reply.accepted_through, is_able=not reply.is_full) > own
             for node, reply in self._fresh_replies().items()
@@ -308,9 +310,9 @@ class Election:
         self.take_over_at_s = now_s + ahead * self._options.patience_max_s * self._random.uniform(0.5, 1.0)
 
     def best_successor(self, *, is_fast: bool = False) -> NodeId | None:
-        """Return the highest-ranked reachable voter that is able to lead. ``is_fast`` excludes those with slow disks."""
+        """Return the highest-ranked reachable voter that can lead. ``is_fast`` excludes those with slow disks."""
         replies = {node: reply for node, reply in self._fresh_replies().items() if not (is_fast and reply.is_slow)}
-        able = [node for node in replies if self.is_able(node) and self._standing.membership.is_voter(node)]
+        able = [node for node in replies if self.is_able(node) and self._local_state.membership.is_voter(node)]
         return max(able, key=lambda node: self._rank(node, replies[node].accepted_through, is_able=True), default=None)
 
     def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, NodeId]:

@@ -21,7 +21,7 @@ from replog.paxos.shared.peers import Peer, Peers
 
 QUARTERS = 4
 """The number of short rounds per heartbeat interval while the leader is suspected."""
-DISKS_PATIENCE_MAX = 16
+PROMISE_BACKOFF_MAX = 16
 """The largest backoff factor for a candidate that waits for promises to be fsynced."""
 _ROUNDS_MAX = 600
 """The most consecutive rounds for which arriving bytes alone keep a peer from being suspected."""
@@ -30,25 +30,25 @@ _ROUNDS_MAX = 600
 class FailureDetector:
     """Measures how long each peer has been silent, and decides when to extend the election timeout."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, peers: Peers) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self._resend_rounds = max(1, int(options.resend_interval_s / options.heartbeat_interval_s))
-        self.disks_patience = 1
+        self.promise_backoff = 1
         """The backoff factor for waiting on promises. It doubles after each failed ballot, to spare slow disks."""
         self._accepted_through = BEFORE_LOG
         self._had_accepted = False
         self._rounds = 0
 
-    def on_word(self, peer: Peer) -> None:
+    def on_activity(self, peer: Peer) -> None:
         """Reset the silence counter of a peer that has sent a heartbeat or a reply."""
         peer.silent_quarters, peer.is_inside_message = 0, False
 
     def on_asked(self, peer: Peer, follows: Ballot, round_heard: int) -> None:
         """Record a peer's heartbeat and the ballot whose leader it follows."""
-        self.on_word(peer)
+        self.on_activity(peer)
         peer.follows, peer.follows_round = follows, round_heard
 
     def on_answered(self, peer: Peer, answered: int, round_heard: int) -> None:
@@ -58,7 +58,7 @@ class FailureDetector:
         some under load. A vote waits for an fsync, so an unanswered message counts as dropped only one resend interval
         later.
         """
-        self.on_word(peer)
+        self.on_activity(peer)
         if peer.looked_at_round <= answered <= round_heard:
             peer.dropped_before, peer.taken_before = peer.taken_before, answered
             peer.looked_at_round = round_heard + self._resend_rounds
@@ -78,7 +78,7 @@ class FailureDetector:
 
     def expect_disks(self, slowness: int) -> None:
         """Wait ``slowness`` times as long for promises, assuming that peers' disks are as slow as this node's."""
-        self.disks_patience = max(self.disks_patience, min(slowness, DISKS_PATIENCE_MAX))
+        self.promise_backoff = max(self.promise_backoff, min(slowness, PROMISE_BACKOFF_MAX))
 
     def count_silence(self, quarters: int) -> None:
         """Add a finished round, ``quarters`` long, to each peer's silence, and report the peers that stayed silent.
@@ -94,7 +94,7 @@ class FailureDetector:
             if rounds > 0:
                 self._outbox.notice(NoticeKind.PEER_SILENT, peer=peer.node, rounds=rounds)
 
-    def is_awaited(self, promise: Ballot, accepted_through: Slot, round_heard: int, *, is_standing: bool) -> bool:
+    def is_awaited(self, promise: Ballot, accepted_through: Slot, round_heard: int, *, is_candidate: bool) -> bool:
         """Return whether to extend the election timeout because the awaited messages are on their way. Call once a
         round.
 
@@ -104,13 +104,13 @@ class FailureDetector:
         has_accepted, self._accepted_through = accepted_through > self._accepted_through, accepted_through
         is_busy, self._had_accepted = has_accepted and self._had_accepted, has_accepted
         rounds_max = _ROUNDS_MAX
-        if is_standing:
+        if is_candidate:
             is_coming = self._is_quorum_coming(promise)
             if not is_coming and self._is_quorum_willing(promise, round_heard):
                 is_coming = True
                 # the candidate's fsync, then the voters'
-                rounds_max = 2 * self._options.leader_patience_rounds * self.disks_patience
-        elif self.is_anybody_backed(promise, round_heard):
+                rounds_max = 2 * self._options.leader_patience_rounds * self.promise_backoff
+        elif self.has_supported_leader(promise, round_heard):
             self._rounds = 0
             return True
         else:
@@ -120,7 +120,7 @@ class FailureDetector:
         self._rounds = self._rounds + 1 if is_coming and not has_accepted else 0
         return is_coming and self._rounds <= rounds_max
 
-    def is_anybody_backed(self, promise: Ballot, round_heard: int) -> bool:
+    def has_supported_leader(self, promise: Ballot, round_heard: int) -> bool:
         """Return whether a heartbeat of this round came from a leader or a candidate that a quorum supports.
 
         That node's replies may be older than its heartbeats, because this node's heartbeats can queue behind its
@@ -154,4 +154,4 @@ class FailureDetector:
 
     def _is_quorum(self, others: set[NodeId], promise: Ballot) -> bool:
         promised = {peer.node for peer in self._peers.voters if peer.promised == promise}
-        return self._standing.membership.is_quorum(others | promised | {self._standing.node})
+        return self._local_state.membership.is_quorum(others | promised | {self._local_state.node})

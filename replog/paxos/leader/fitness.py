@@ -17,10 +17,10 @@ from replog.paxos.shared.pending_writes import PendingWrites
 class Fitness:
     """Detects a stalled disk (checked every turn) and a stalled state machine (checked every heartbeat round)."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, writes: PendingWrites) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, writes: PendingWrites) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._writes = writes
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
@@ -47,7 +47,7 @@ class Fitness:
     def end_round(self) -> None:
         """Update the stall counters. They count rounds, not seconds, so a paused process adds only one."""
         self._stalled_rounds = self._stalled_rounds + 1 if self.is_disk_stalled else 0
-        applied_through, chosen_through = self._standing.applied_through, self._standing.chosen_through
+        applied_through, chosen_through = self._local_state.applied_through, self._local_state.chosen_through
         if self._has_progressed or not self._is_applying or applied_through >= chosen_through:
             self._rounds_without_progress = 0
         else:
@@ -60,7 +60,7 @@ class Fitness:
 
     @property
     def is_applying_stalled(self) -> bool:
-        """Whether chosen slots are waiting and none was applied for ``apply_stall_rounds``. Slow progress is no stall."""
+        """Whether chosen slots wait and none was applied for ``apply_stall_rounds``. Slow progress is no stall."""
         return self._rounds_without_progress >= self._options.apply_stall_rounds
 
     @property
@@ -97,6 +97,6 @@ class Fitness:
         if self.is_disk_stalled:
             return f"its disk has not finished a write for {self._options.disk_stall_s:g} s"
         if self.is_applying_stalled:
-            applied_through = self._standing.applied_through
+            applied_through = self._local_state.applied_through
             return f"nothing was applied after slot {applied_through} for {self._rounds_without_progress} heartbeats"
         return ""

@@ -35,7 +35,7 @@ class Leadership:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         *,
         acceptor: Acceptor,
         proposer: Proposer,
@@ -47,7 +47,7 @@ class Leadership:
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._acceptor = acceptor
         self._proposer = proposer
         self._reads = reads
@@ -56,7 +56,7 @@ class Leadership:
         self._divergence = divergence
         self._log_time = log_time
         self._clock_asked_at_s = float("-inf")
-        self._leader_told: NodeId | None = None
+        self._reported_leader: NodeId | None = None
         self.ballots_begun = 0
         self.times_leader = 0
 
@@ -69,11 +69,11 @@ class Leadership:
         proposer = self._proposer
         if proposer.is_following:
             return self._election.leader
-        return self._standing.node if proposer.is_leading and not proposer.is_stopped else None
+        return self._local_state.node if proposer.is_leading and not proposer.is_stopped else None
 
     @property
     def _can_lead(self) -> bool:
-        return self._standing.may_lead and not self._fitness.is_disk_stalled
+        return self._local_state.may_lead and not self._fitness.is_disk_stalled
 
     # --- rounds ---
 
@@ -83,7 +83,7 @@ class Leadership:
         If this process was paused, skip both once, so that queued heartbeats are read before any peer is suspected.
         """
         election = self._election
-        if election.has_been_held_up(now_s):
+        if election.extend_round_if_paused(now_s):
             return
         if now_s >= election.round_at_s:
             self._end_round(now_s)
@@ -106,32 +106,32 @@ class Leadership:
         if self._proposer.is_leading:
             if self._election.should_step_down(self._options.leader_patience_rounds):
                 self.step_down("it has reached no quorum for too long")
-            elif self._election.should_rise():
+            elif self._election.should_raise_ballot():
                 self.step_down("a voter is stuck above its ballot")
                 self._take_over(now_s)
             elif self._proposer.inflight.is_outrun and not self._proposer.stop_slot:
                 self.step_down("others have chosen what it would propose next")
-        elif self._proposer.is_standing and self._election.should_step_down(self._options.election_rounds):
+        elif self._proposer.is_candidate and self._election.should_step_down(self._options.election_rounds):
             self.step_down("phase 1 came to nothing for one election timeout")
             self._election.on_abandoned()
-        self.give_way()
+        self.transfer_if_unfit()
         self._watch_clock(now_s)
         is_leading = self._proposer.is_leading
-        chosen_through = self._proposer.inflight.chosen_through if is_leading else self._standing.chosen_through
+        chosen_through = self._proposer.inflight.chosen_through if is_leading else self._local_state.chosen_through
         self._election.begin_round(self._proposer.ballot if is_leading else BALLOT_ZERO, chosen_through, now_s)
 
     def _judge(self, now_s: float) -> None:
         promise, accepted_through = self._acceptor.promise, self._acceptor.accepted_through
-        is_leading, is_standing = self._proposer.is_leading, self._proposer.is_standing
-        self._election.judge(promise, accepted_through, is_leading=is_leading, is_standing=is_standing)
+        is_leading, is_candidate = self._proposer.is_leading, self._proposer.is_candidate
+        self._election.judge(promise, accepted_through, is_leading=is_leading, is_candidate=is_candidate)
         if self._proposer.is_following and not self._election.is_happy and self._can_lead:
             self._election.consider(
-                accepted_through, self._standing.chosen_through, now_s, is_able=self._fitness.is_able
+                accepted_through, self._local_state.chosen_through, now_s, is_able=self._fitness.is_able
             )
 
     def on_heartbeat(self, peer: Peer, message: Heartbeat, time_ms: int) -> None:
         """Record a member's heartbeat in the failure detector, and reply to it."""
-        self._election.hearing.on_asked(peer, message.follows, self._election.round)
+        self._election.failure_detector.on_asked(peer, message.follows, self._election.round)
         self.answer_heartbeat(peer.node, message, time_ms)
 
     def answer_heartbeat(self, asker: NodeId, message: Heartbeat, time_ms: int) -> None:
@@ -143,17 +143,17 @@ class Leadership:
                 self._acceptor.promise,
                 self._proposer.is_leading,
                 self._election.is_happy and (self._proposer.is_leading or not self._fitness.is_disk_stalled),
-                self._standing.is_voting,
-                self._standing.chosen_through,
+                self._local_state.is_voting,
+                self._local_state.chosen_through,
                 self._acceptor.accepted_through,
-                self._standing.applied_through,
-                self._standing.compacted_through,
+                self._local_state.applied_through,
+                self._local_state.compacted_through,
                 self._divergence.own_slot,
                 self._divergence.own_digest,
                 not self._fitness.is_able,
                 self._election.is_led,
                 time_ms,
-                bool(self._standing.abstain_reason),
+                bool(self._local_state.abstain_reason),
                 self._fitness.disk_slowness > 1,
             ),
         )
@@ -161,7 +161,7 @@ class Leadership:
     def on_heartbeat_reply(self, peer: Peer, message: HeartbeatReply, now_s: float) -> None:
         if self._election.on_reply(peer, message):
             self._log_time.on_reply(peer, message.time_ms)  # a stale reply would make the clock look slow
-        if self._election.is_ready_to_judge:
+        if self._election.can_end_round_early:
             self._judge(now_s)
             self.take_over_if_due(now_s)
 
@@ -172,17 +172,17 @@ class Leadership:
         if due_s is None or now_s < due_s:
             return
         self._election.take_over_at_s = None
-        if self._can_lead and self._election.can_take_over(self._standing.chosen_through):
+        if self._can_lead and self._election.can_take_over(self._local_state.chosen_through):
             self._take_over(now_s)
 
     def _take_over(self, now_s: float) -> None:
-        if not self._standing.is_voting or self._proposer.role is not Role.FOLLOWING:
+        if not self._local_state.is_voting or self._proposer.role is not Role.FOLLOWING:
             return
         above = max(self._acceptor.promise, self._election.highest_seen, self._proposer.ballot)
-        assert above.era == self._standing.membership.era, (above, self._standing.membership)  # M3
+        assert above.era == self._local_state.membership.era, (above, self._local_state.membership)  # M3
         self.ballots_begun += 1
-        self._election.hearing.expect_disks(self._fitness.disk_slowness)
-        self._proposer.begin(above.next_for(self._standing.node), Slot(self._standing.chosen_through + 1), now_s)
+        self._election.failure_detector.expect_disks(self._fitness.disk_slowness)
+        self._proposer.begin(above.next_for(self._local_state.node), Slot(self._local_state.chosen_through + 1), now_s)
 
     def on_transfer(self, peer: Peer, message: TransferLeadership, now_s: float) -> None:
         """Start a ballot at the leader's request, unless that leader has been replaced or this node is unfit."""
@@ -194,7 +194,7 @@ class Leadership:
 
     def on_leader_heard(self, peer: Peer, ballot: Ballot) -> None:
         """Record a message from the leader of ``ballot``. A candidate with a lower ballot cannot win and gives up."""
-        if self._proposer.is_standing and ballot > self._proposer.ballot:
+        if self._proposer.is_candidate and ballot > self._proposer.ballot:
             self.step_down(f"{node_name(peer.node)} leads at {ballot}")  # the candidate may never receive a Nack
         if ballot >= self._acceptor.promise and not self._proposer.is_leading:
             self._election.on_leader_heard(peer.node)
@@ -211,17 +211,17 @@ class Leadership:
 
     def lead_if_ready(self) -> None:
         """Start leading once phase 1 is complete and this node has learned every slot known to be chosen (P4)."""
-        needed = max(self._proposer.catch_up_through, self._standing.taught_through)
-        if self._proposer.role is not Role.CATCHING_UP or self._standing.chosen_through < needed:
+        needed = max(self._proposer.catch_up_through, self._local_state.received_through)
+        if self._proposer.role is not Role.CATCHING_UP or self._local_state.chosen_through < needed:
             return
         assert self._proposer.ballot == self._acceptor.promise, (self._proposer.ballot, self._acceptor.promise)  # P1
-        self._proposer.lead(self._standing.chosen_through)
+        self._proposer.lead(self._local_state.chosen_through)
         for value in self._proposer.inflight.values_in_flight:
             self._log_time.on_stamp(stamp_of(value))
         self.times_leader += 1
         self._reads.begin_ballot(self._proposer.ballot)
         self._election.on_leading()
-        assert self.leader == self._standing.node, self.leader
+        assert self.leader == self._local_state.node, self.leader
 
     # --- membership changes ---
 
@@ -255,7 +255,7 @@ class Leadership:
     def step_down(self, reason: str) -> None:
         self._reads.refuse_all()
         self._proposer.step_down(reason)
-        assert self.leader != self._standing.node, self.leader
+        assert self.leader != self._local_state.node, self.leader
 
     def on_nack(self, sender: NodeId, message: Nack) -> None:
         self._election.note_ballot(message.promise)
@@ -265,7 +265,7 @@ class Leadership:
             self._reads.refuse_all()
             self._election.on_abandoned()
 
-    def give_way(self) -> None:
+    def transfer_if_unfit(self) -> None:
         """If this leader cannot serve clients, ask a healthy voter to take over. The request is repeated every round.
 
         A leader with a hanging disk also steps down without waiting, provided that a better node exists.
@@ -281,7 +281,7 @@ class Leadership:
         The attempts are rate limited, because the successor may not reach a quorum, and log time follows the quorum
         clock under any leader (P11).
         """
-        if not self._proposer.is_leading or self._standing.node not in self._log_time.astray:
+        if not self._proposer.is_leading or self._local_state.node not in self._log_time.astray:
             return
         successor = self._election.best_successor()
         due_s = self._clock_asked_at_s + _CLOCK_ROUNDS * self._options.heartbeat_interval_s
@@ -291,7 +291,7 @@ class Leadership:
 
     def hand_over(self, target: NodeId | None) -> NoHandOver | None:
         """Ask ``target`` (None: the most up-to-date voter) to take over. Return None, or the reason for refusing."""
-        node, membership = self._standing.node, self._standing.membership
+        node, membership = self._local_state.node, self._local_state.membership
         if not self._proposer.is_leading:
             return NoHandOver(f"n{node} does not lead")
         if len(membership.voters) == 1:
@@ -303,7 +303,7 @@ class Leadership:
             return NoHandOver(f"n{node} leads already")
         if not membership.is_voter(successor):
             return NoHandOver(f"n{successor} is not a voter of this cluster")
-        if successor in self._standing.witnesses:
+        if successor in self._local_state.witnesses:
             return NoHandOver(f"n{successor} is a witness: it keeps no state, so it never leads")
         if not self._election.is_reachable(successor):
             return NoHandOver(f"n{successor} has not answered lately", may_pass=True)
@@ -312,11 +312,11 @@ class Leadership:
         self._outbox.send(successor, TransferLeadership(self._proposer.ballot))
         return None
 
-    def tell_leader(self) -> None:
+    def report_leader_change(self) -> None:
         """Emit a notice if the known leader has changed or was lost."""
         leader = self.leader
-        if leader != self._leader_told:
-            self._leader_told = leader
+        if leader != self._reported_leader:
+            self._reported_leader = leader
             facts = {} if leader is None else {"leader": node_name(leader)}
             self._outbox.notice(NoticeKind.LEADER_CHANGED if facts else NoticeKind.LEADER_LOST, **facts)
 
@@ -326,7 +326,7 @@ class Leadership:
         is_leading = proposer.is_leading
         if not proposer.is_following:
             assert proposer.ballot == self._acceptor.promise, (proposer.ballot, self._acceptor.promise)
-            assert self._standing.is_voting, role  # P9
+            assert self._local_state.is_voting, role  # P9
         assert is_leading or not self._reads.is_busy, role
-        assert (is_leading and not proposer.is_stopped) == (self.leader == self._standing.node), self.leader
+        assert (is_leading and not proposer.is_stopped) == (self.leader == self._local_state.node), self.leader
         self._election.check_invariants(is_leading=is_leading)

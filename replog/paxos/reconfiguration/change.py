@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.catch_up.requester import CatchUp
-from replog.paxos.catch_up.retention import held_by_states
+from replog.paxos.catch_up.retention import held_by_full_voters
 from replog.paxos.effects import NoChange, NoticeKind
 from replog.paxos.leader.election import Election
 from replog.paxos.leader.leadership import Leadership
@@ -51,7 +51,7 @@ class MembershipChange:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         peers: Peers,
         *,
         acceptor: Acceptor,
@@ -62,17 +62,17 @@ class MembershipChange:
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self._acceptor = acceptor
         self._proposer = proposer
         self._election = election
         self._catch_up = catch_up
         self._leadership = leadership
-        self._preflight = Preflight(options, standing, peers, proposer, election)
+        self._preflight = Preflight(options, local_state, peers, proposer, election)
         self._ended: Role | None = None
         """The role that this node had when a membership change ended its ballot; None once ``go_on`` has run."""
-        self._early: tuple[NodeId, Prepare] | None = None
+        self._deferred_prepare: tuple[NodeId, Prepare] | None = None
         """The latest Prepare, with its sender, for a membership that this node has not learned yet."""
 
     # --- proposing a change ---
@@ -87,7 +87,7 @@ class MembershipChange:
         is_dry_run: bool,
     ) -> NoChange | None:
         """Check and propose a membership change. See ``Replica.change_members``."""
-        current = self._standing.membership
+        current = self._local_state.membership
         sets = frozenset(voters), frozenset(learners)
         described = merge_member_info(current.described, updates, {*voters, *learners})
         refusal = self._preflight.refusal(*sets, described, if_version)
@@ -109,7 +109,7 @@ class MembershipChange:
         """
         role, is_own = self._proposer.role, self._proposer.is_stopped
         if is_own:
-            self._tell_last(membership, slot)
+            self._announce_change(membership, slot)
         if is_own or role in (Role.PREPARING, Role.CATCHING_UP):
             self._ended = self._ended or role
             self._leadership.end_era()
@@ -120,7 +120,7 @@ class MembershipChange:
 
     def enter(self, slot: Slot, now_s: float) -> None:
         """Start the membership that was chosen in ``slot``. A leader that lost its vote is treated as failed (M5)."""
-        membership = self._standing.membership
+        membership = self._local_state.membership
         self._outbox.store_membership(membership)
         self._peers.follow(membership)
         self._acceptor.on_membership()
@@ -128,10 +128,10 @@ class MembershipChange:
             self._election.on_node_lost(learner, now_s)
         self._outbox.notice(NoticeKind.MEMBERSHIP_CHANGED, version=membership.version, slot=slot)
 
-    def _tell_last(self, membership: Membership, slot: Slot) -> None:
+    def _announce_change(self, membership: Membership, slot: Slot) -> None:
         """Send the ballot's last heartbeat, which tells the old and new members that the change is chosen (M5)."""
         heartbeat = Heartbeat(self._election.round, self._proposer.ballot, slot)
-        for node in sorted({*self._peers, *membership.members} - {self._standing.node}):
+        for node in sorted({*self._peers, *membership.members} - {self._local_state.node}):
             self._outbox.send(node, heartbeat)
 
     def go_on(self, now_s: float) -> None:
@@ -144,16 +144,16 @@ class MembershipChange:
 
     # --- members that are ahead ---
 
-    def keep_early(self, sender: Peer, message: Prepare) -> None:
+    def defer_prepare(self, sender: Peer, message: Prepare) -> None:
         """Hold a Prepare of a later era, and catch up to that era so that it can be answered (M6)."""
-        self._early = sender.node, message
+        self._deferred_prepare = sender.node, message
         self._catch_up.on_position(sender, Slot(message.from_slot - 1))
 
-    def take_early(self) -> tuple[NodeId, Prepare] | None:
+    def take_deferred_prepare(self) -> tuple[NodeId, Prepare] | None:
         """Return the held Prepare once its era has begun here. Answering now saves waiting for a retransmission."""
-        if self._early is None or self._early[1].ballot.round >= self._standing.rounds_end:
+        if self._deferred_prepare is None or self._deferred_prepare[1].ballot.round >= self._local_state.rounds_end:
             return None
-        early, self._early = self._early, None
+        early, self._deferred_prepare = self._deferred_prepare, None
         return early if early[0] in self._peers else None
 
     # --- non-members ---
@@ -167,34 +167,34 @@ class MembershipChange:
         """
         if not self._proposer.is_settled:
             return False
-        standing = self._standing
-        changed_at = standing.changed_at or self._proposer.barrier_slot
-        return not standing.witnesses or held_by_states(standing, self._peers) >= changed_at
+        local_state = self._local_state
+        changed_at = local_state.changed_at or self._proposer.barrier_slot
+        return not local_state.witnesses or held_by_full_voters(local_state, self._peers) >= changed_at
 
-    def hear_stranger(self, sender: NodeId, message: Message, now_s: float, time_ms: int) -> Peer | None:
+    def on_non_member_message(self, sender: NodeId, message: Message, now_s: float, time_ms: int) -> Peer | None:
         """Handle a non-member's message. Return its guest record if ``Replica`` should dispatch the message (M6).
 
         If the message belongs to a later era, this node is behind and catches up from the sender. If the sender may be
         a removed member, it may catch up from this node. Neither happens before the first membership change.
         """
-        standing = self._standing
+        local_state = self._local_state
         match message:
             case Prepare(ballot, _) | Accept(ballot) | Confirm(ballot):
-                if ballot.round < standing.rounds_begin:
+                if ballot.round < local_state.rounds_begin:
                     self._outbox.send(sender, Nack(ballot, self._acceptor.promise))
-                elif ballot.round >= standing.rounds_end:
+                elif ballot.round >= local_state.rounds_end:
                     self._note(sender, now_s, _known_chosen(message))
             case Heartbeat():
-                if message.ballot.round >= standing.rounds_end:
+                if message.ballot.round >= local_state.rounds_end:
                     self._note(sender, now_s, message.chosen_through)
-                if standing.rounds_begin:
+                if local_state.rounds_begin:
                     self._leadership.answer_heartbeat(sender, message, time_ms)
                     self._release(sender)
             case HeartbeatReply():
-                if message.promise.round >= standing.rounds_end:
+                if message.promise.round >= local_state.rounds_end:
                     self._note(sender, now_s, message.chosen_through, message.compacted_through)
             case LearnRequest() | FetchSnapshot():
-                if standing.rounds_begin:
+                if local_state.rounds_begin:
                     return self._guest(sender, now_s)
             case Learn() | BelowFloor() | SnapshotChunk():
                 return self._peers.guests.get(sender)
@@ -204,13 +204,13 @@ class MembershipChange:
 
     def _release(self, sender: NodeId) -> None:
         """Tell a removed node that it may exit, once the new voters no longer need it (M9). Ids are never reused."""
-        if self.is_settled and sender < self._standing.membership.unused_from:
+        if self.is_settled and sender < self._local_state.membership.unused_from:
             self._outbox.send(sender, Removed())
 
     def on_removed(self) -> None:
         """Report this node's removal, but only once its own log confirms the leader's ``Removed`` message (M7)."""
-        membership = self._standing.membership
-        if self._standing.node not in membership.members:
+        membership = self._local_state.membership
+        if self._local_state.node not in membership.members:
             self._outbox.notice(NoticeKind.REMOVED, version=membership.version)
 
     def _note(self, sender: NodeId, now_s: float, chosen_through: Slot, compacted_through: Slot | None = None) -> None:

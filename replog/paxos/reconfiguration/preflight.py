@@ -28,10 +28,10 @@ class Preflight:
     """Validates a requested membership change on the leader."""
 
     def __init__(
-        self, options: PaxosOptions, standing: LocalState, peers: Peers, proposer: Proposer, election: Election
+        self, options: PaxosOptions, local_state: LocalState, peers: Peers, proposer: Proposer, election: Election
     ) -> None:
         self._options = options
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self._proposer = proposer
         self._election = election
@@ -45,28 +45,28 @@ class Preflight:
     ) -> NoChange | None:
         """Return the first reason to refuse this membership, or None if it may be proposed."""
         return (
-            self._unable(if_version)
-            or self._impossible(voters, learners)
-            or self._stateless(voters, described)
-            or self._misdescribed(voters, described)
-            or self._untimely(voters, learners, described)
-            or self._unreached(voters)
-            or self._unkept(voters, described)
+            self._check_leader(if_version)
+            or self._check_ids(voters, learners)
+            or self._check_witnesses(voters, described)
+            or self._check_member_info(voters, described)
+            or self._check_pending_change(voters, learners, described)
+            or self._check_quorum(voters)
+            or self._check_retention(voters, described)
         )
 
-    def _unable(self, if_version: int | None) -> NoChange | None:
+    def _check_leader(self, if_version: int | None) -> NoChange | None:
         """Refuse if this node is not the leader, or if the membership does not have the expected version."""
-        current = self._standing.membership
+        current = self._local_state.membership
         if not self._proposer.is_leading:
-            return NoChange(Code.NOT_LEADER, f"{node_name(self._standing.node)} does not lead", may_pass=True)
+            return NoChange(Code.NOT_LEADER, f"{node_name(self._local_state.node)} does not lead", may_pass=True)
         if if_version is not None and if_version != current.version:
             reason = f"the membership has version {current.version}, not {if_version}"
             return NoChange(Code.OTHER_VERSION, reason)
         return None
 
-    def _impossible(self, voters: frozenset[NodeId], learners: frozenset[NodeId]) -> NoChange | None:
+    def _check_ids(self, voters: frozenset[NodeId], learners: frozenset[NodeId]) -> NoChange | None:
         """Refuse an invalid set of members: no voters, a node in two roles, a reused id, or a voter that is new."""
-        current = self._standing.membership
+        current = self._local_state.membership
         if not voters:
             return NoChange(Code.NO_VOTERS, "a cluster needs at least one voter")
         if voters & learners:
@@ -83,9 +83,9 @@ class Preflight:
             return NoChange(Code.NO_LEARNER, f"{_names(strangers)} has to be a learner first")
         return None
 
-    def _stateless(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
+    def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
         """Refuse to turn a full replica into a witness, or to leave the full voters without a majority of their own."""
-        current = self._standing.membership
+        current = self._local_state.membership
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
         if turned:
@@ -96,13 +96,13 @@ class Preflight:
             return NoChange(Code.FEW_STATES, f"{reason}; more than half have to keep the state")
         return None
 
-    def _misdescribed(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
+    def _check_member_info(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
         """Refuse a duplicate address, a changed incarnation (M7), or a first incarnation for a voter.
 
         A wrong incarnation disables a voter permanently, and several would destroy the quorum needed to fix them. The
         address of an unreachable member may be reused, because its replacement may run on the same machine.
         """
-        current = self._standing.membership
+        current = self._local_state.membership
         for member in described:
             there = [one.node for one in described if one.address and one.address == member.address]
             if len([node for node in there if not self._is_away(node)]) > 1:
@@ -119,10 +119,10 @@ class Preflight:
         """Return whether ``node`` is a member from which there is no heartbeat reply."""
         return node in self._peers and self._peers[node].reply is None
 
-    def _untimely(
+    def _check_pending_change(
         self, voters: frozenset[NodeId], learners: frozenset[NodeId], described: tuple[Member, ...]
     ) -> NoChange | None:
-        current = self._standing.membership
+        current = self._local_state.membership
         asked = (voters, learners, described)
         if asked == (frozenset(current.voters), frozenset(current.learners), current.described):
             return NoChange(Code.NOTHING_TO_DO, "these are the members already")
@@ -131,9 +131,9 @@ class Preflight:
             return NoChange(Code.CHANGE_OPEN, reason, may_pass=True)
         return None
 
-    def _unreached(self, voters: frozenset[NodeId]) -> NoChange | None:
+    def _check_quorum(self, voters: frozenset[NodeId]) -> NoChange | None:
         """Refuse unless the new voters could form a quorum immediately, according to their heartbeat replies."""
-        newcomers = voters.difference(self._standing.membership.voters)
+        newcomers = voters.difference(self._local_state.membership.voters)
         abstaining = [one for one in newcomers if self._abstains(one)]
         if abstaining:
             reason = f"{_names(abstaining)} abstains, since it can't trust its memory"
@@ -141,14 +141,14 @@ class Preflight:
         late = [voter for voter in voters if not self._is_promotable(voter)]
         if late:
             return NoChange(Code.BEHIND, f"{_names(late)} has not caught up yet", may_pass=True)
-        reached = [voter for voter in voters if voter == self._standing.node or self._is_fit(voter)]
+        reached = [voter for voter in voters if voter == self._local_state.node or self._is_fit(voter)]
         quorum_count = len(voters) // 2 + 1
         if len(reached) < quorum_count:
             reason = f"of the new voters {len(reached)} are reached and able, and {quorum_count} make a quorum"
             return NoChange(Code.NO_QUORUM, reason, may_pass=True)
         return None
 
-    def _unkept(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
+    def _check_retention(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
         """Refuse a change after which a full voter would be missing slots that a voting witness does not have (W1).
 
         A new witness has no slots from before it joined, and no witness has kept slots for a new full voter. Logs are
@@ -156,7 +156,7 @@ class Preflight:
         point, before it may vote.
         """
         witnesses = voters.intersection(member.node for member in described if member.is_witness)
-        before = self._standing.membership.voters
+        before = self._local_state.membership.voters
         joined_before = self._proposer.barrier_slot
         early = [one for one in witnesses.difference(before) if self._peers[one].held_through < joined_before]
         if early:
@@ -164,7 +164,7 @@ class Preflight:
         for witness in sorted(witnesses):
             begins = self._peers[witness].compacted_through
             states = voters - witnesses if witness not in before else voters.difference(witnesses, before)
-            late = [one for one in states if one != self._standing.node and self._peers[one].held_through < begins]
+            late = [one for one in states if one != self._local_state.node and self._peers[one].held_through < begins]
             if late:
                 reason = f"{_names(late)} lacks slots that {node_name(witness)}, a witness, does not have either"
                 return NoChange(Code.BEHIND, f"{reason}; bring it back or replace it first", may_pass=True)
@@ -172,7 +172,7 @@ class Preflight:
 
     def _is_promotable(self, node: NodeId) -> bool:
         """Return whether ``node`` is a voter or has nearly caught up. Under load no learner is ever level (M8)."""
-        if self._standing.membership.is_voter(node):
+        if self._local_state.membership.is_voter(node):
             return True
         reply = self._peers[node].reply
         if reply is None or reply.is_full or not self._election.is_reachable(node):
@@ -193,15 +193,15 @@ class Preflight:
         It is at least this log's compaction point. A node below that needs a snapshot before it can learn of the
         change, and it cannot vote until then (M6).
         """
-        standing = self._standing
-        return max(standing.chosen_through - self._options.accept_ahead_slots_max, standing.compacted_through)
+        local_state = self._local_state
+        return max(local_state.chosen_through - self._options.accept_ahead_slots_max, local_state.compacted_through)
 
     def _abstains(self, node: NodeId) -> bool:
         """Return whether ``node`` is a voter that does not vote, or a learner that would not vote if promoted."""
-        if node == self._standing.node:
-            return bool(self._standing.abstain_reason)
+        if node == self._local_state.node:
+            return bool(self._local_state.abstain_reason)
         reply = self._peers[node].reply
-        is_silent_voter = reply is not None and self._standing.membership.is_voter(node) and not reply.is_voting
+        is_silent_voter = reply is not None and self._local_state.membership.is_voter(node) and not reply.is_voting
         return reply is not None and (reply.is_abstaining or is_silent_voter)
 
 

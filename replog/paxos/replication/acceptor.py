@@ -40,14 +40,14 @@ class Acceptor:
         options: PaxosOptions,
         recovered: Recovered,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         checksum: Callable[[bytes], int],
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._checksum = checksum
-        self.promise = max(recovered.promise, floor_of_era(standing.membership.era))
+        self.promise = max(recovered.promise, floor_of_era(local_state.membership.era))
         self.accepted: dict[Slot, AcceptedSlot] = {record.slot: record for record in recovered.accepted}
         self.accepted_through = max(self.accepted, default=recovered.chosen_through)
         self.damaged_received_count = 0
@@ -55,7 +55,7 @@ class Acceptor:
         """This node's wall clock, which each Promise carries (P11)."""
         self._acks: dict[tuple[NodeId, Ballot], list[Slot]] = {}
         for record in recovered.accepted:
-            assert record.slot > standing.chosen_through, (record.slot, standing.chosen_through)
+            assert record.slot > local_state.chosen_through, (record.slot, local_state.chosen_through)
             assert record.ballot <= self.promise, (record.slot, record.ballot, self.promise)  # P2
 
     def sizes(self) -> list[Size]:
@@ -64,7 +64,7 @@ class Acceptor:
     @property
     def memory(self) -> Watermark:
         """This node's watermark, counting writes that are still pending (P9)."""
-        return Watermark(self.accepted_through, self.promise, self._standing.incarnation)
+        return Watermark(self.accepted_through, self.promise, self._local_state.incarnation)
 
     def holds(self, slot: Slot) -> bool:
         """Return whether this node accepted ``slot`` at the currently promised ballot."""
@@ -72,7 +72,7 @@ class Acceptor:
         return held is not None and held.ballot == self.promise
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
-        """Promise the ballot and report the accepted values, or reject it (Paxos Made Simple, section 2.2, phase 1b)."""
+        """Promise the ballot and report accepted values, or reject it (Paxos Made Simple, section 2.2, phase 1b)."""
         if not self._may_answer(sender, message.ballot):
             return
         if message.ballot < self.promise:
@@ -93,15 +93,15 @@ class Acceptor:
         if message.ballot < self.promise:  # P2
             self._outbox.send(sender, Nack(message.ballot, self.promise))
             return
-        standing = self._standing
-        is_own = sender == standing.node
-        if not is_own and message.slot > standing.chosen_through + self._options.accept_ahead_slots_max:
+        local_state = self._local_state
+        is_own = sender == local_state.node
+        if not is_own and message.slot > local_state.chosen_through + self._options.accept_ahead_slots_max:
             return  # bounds memory; the leader resends it, or this node catches up later
         if not is_own and self._checksum(message.value) != message.crc:
             self.damaged_received_count += 1
             return
-        is_news = message.slot > standing.taught_through
-        if is_news and not is_own and message.slot <= standing.installing_through:
+        is_news = message.slot > local_state.received_through
+        if is_news and not is_own and message.slot <= local_state.installing_through:
             return  # P7: a snapshot is about to compact this slot; a resent Accept is acknowledged as chosen
         self._raise_promise(message.ballot)
         if is_news:  # P8: never overwrite a value received by catch-up
@@ -122,20 +122,20 @@ class Acceptor:
 
         A node that does not vote still sends a Nack for a ballot of an earlier era (M6).
         """
-        standing = self._standing
-        if standing.is_voting:
-            return ballot.round < standing.rounds_end
-        if ballot.round < standing.rounds_begin:
+        local_state = self._local_state
+        if local_state.is_voting:
+            return ballot.round < local_state.rounds_end
+        if ballot.round < local_state.rounds_begin:
             self._outbox.send(sender, Nack(ballot, self.promise))
         return False
 
     def on_membership(self) -> None:
-        """Raise the promise above all ballots of earlier eras. A restart derives it again, so no write is needed (M3)."""
-        self.promise = max(self.promise, floor_of_era(self._standing.membership.era))
+        """Raise the promise above all ballots of earlier eras. A restart derives it, so no write is needed (M3)."""
+        self.promise = max(self.promise, floor_of_era(self._local_state.membership.era))
 
     def forget_chosen(self, before: Slot) -> None:
         """Drop the newly chosen slots above ``before`` from memory. Promises now cover them by ``chosen_through``."""
-        chosen_through = self._standing.chosen_through
+        chosen_through = self._local_state.chosen_through
         if chosen_through - before <= len(self.accepted):
             for number in range(before + 1, chosen_through + 1):
                 self.accepted.pop(Slot(number), None)
@@ -155,7 +155,11 @@ class Acceptor:
 
     def check_invariants(self) -> None:
         """Assert that all accepted values are above the commit position and at or below the promise."""
-        chosen_through, accepted_through, promise = self._standing.chosen_through, self.accepted_through, self.promise
+        chosen_through, accepted_through, promise = (
+            self._local_state.chosen_through,
+            self.accepted_through,
+            self.promise,
+        )
         assert accepted_through >= chosen_through, (accepted_through, chosen_through)
         for slot, record in self.accepted.items():
             assert chosen_through < slot <= accepted_through, (chosen_through, slot, accepted_through)  # P3
@@ -182,8 +186,8 @@ class Acceptor:
 
     def _promise_pieces(self, message: Prepare) -> list[Promise]:
         """Return the Promise, split into bounded parts, with every unchosen value that the candidate needs (P3)."""
-        standing = self._standing
-        above = max(standing.chosen_through, Slot(message.from_slot - 1), BEFORE_LOG)
+        local_state = self._local_state
+        above = max(local_state.chosen_through, Slot(message.from_slot - 1), BEFORE_LOG)
         reported = [self.accepted[slot] for slot in sorted(self.accepted) if slot > above]
         pieces = split_by_size(
             reported, slots_max=self._options.piece_slots_max, bytes_max=self._options.piece_bytes_max
@@ -191,8 +195,8 @@ class Acceptor:
         return [
             Promise(
                 message.ballot,
-                standing.chosen_through,
-                standing.compacted_through,
+                local_state.chosen_through,
+                local_state.compacted_through,
                 number,
                 len(pieces),
                 tuple(piece),

@@ -70,7 +70,7 @@ class Batcher:
         self._bytes += len(submission)
         return None
 
-    def is_ripe(self, now_s: float) -> bool:
+    def is_batch_ready(self, now_s: float) -> bool:
         """Return whether to propose a batch now. If not, call again after more submissions, or at ``held_until_s``."""
         count, hold_s = len(self.queue), self._options.hold_s
         if not hold_s or count >= int(self._recent * _SMALL) or self._bytes >= _LARGE_BYTES:

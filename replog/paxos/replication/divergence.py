@@ -37,9 +37,9 @@ class Contradiction(NamedTuple):
 class Divergence:
     """Keeps the recent digests of this node and its peers, and compares them."""
 
-    def __init__(self, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
+    def __init__(self, outbox: Outbox, local_state: LocalState, peers: Peers) -> None:
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self.own_slot = BEFORE_LOG
         self.own_digest = b""
@@ -91,7 +91,7 @@ class Divergence:
         others.discard(own)
         for digest in sorted(others) if others else ():
             against = sorted(peer for peer, other in heard.items() if other == digest)
-            if self._standing.membership.is_quorum(against):
+            if self._local_state.membership.is_quorum(against):
                 self._outbox.notice(
                     NoticeKind.STATE_DIVERGED, slot=slot, digest=own.hex(), other=digest.hex(), against=against
                 )
@@ -104,15 +104,15 @@ class Divergence:
             return None
         first = min(self._difference(peer)[0] for peer in against)
         agreeing = [peer.node for peer in self._peers.voters if peer.agreed_at >= first and peer.differs_at is None]
-        if self._standing.membership.is_quorum([*agreeing, self._standing.node]):
+        if self._local_state.membership.is_quorum([*agreeing, self._local_state.node]):
             return None
         return Contradiction(first, tuple(peer.node for peer in against))
 
     @property
     def agreed_through(self) -> Slot:
         """The last slot at which a quorum is known to have the same digest as this node."""
-        membership = self._standing.membership
-        needed = membership.quorum_count - membership.is_voter(self._standing.node)
+        membership = self._local_state.membership
+        needed = membership.quorum_count - membership.is_voter(self._local_state.node)
         agreed = sorted((peer.agreed_at for peer in self._peers.voters if peer.differs_at is None), reverse=True)
         if len(agreed) < needed:
             return BEFORE_LOG
@@ -124,7 +124,7 @@ class Divergence:
         return peer.differs_at
 
     def judge(self) -> None:
-        """Emit a notice if the contradiction has changed since the last one. Call at the end of each heartbeat round."""
+        """Emit a notice if the contradiction has changed. Call at the end of each heartbeat round."""
         found = self.contradiction
         if found is not None and found != self._told:
             differences = {node: self._difference(self._peers[node]) for node in found.against}

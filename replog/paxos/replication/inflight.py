@@ -27,11 +27,11 @@ class _Proposal:
 class Inflight:
     """The proposals of one ballot that are not chosen yet. Call ``reset`` when a ballot starts or ends."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers) -> None:
-        self._node = standing.node
+    def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, peers: Peers) -> None:
+        self._node = local_state.node
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self.chosen_through = BEFORE_LOG
         """The leader's commit position. Slots up to here are chosen, but may not be durable on this node yet (P5)."""
@@ -46,7 +46,7 @@ class Inflight:
         """Proposed slots that are not yet durable in the leader's own log."""
         self.next_slot = Slot(1)
         for peer in self._peers.values():
-            peer.end_flight()
+            peer.clear_in_flight()
 
     @property
     def values_in_flight(self) -> list[bytes]:
@@ -55,7 +55,10 @@ class Inflight:
     @property
     def is_outrun(self) -> bool:
         """Whether the next slot is already chosen: by a later ballot, or before a quorum's disks were rolled back."""
-        return self.next_slot <= self._standing.taught_through or self.next_slot <= self._standing.installing_through
+        return (
+            self.next_slot <= self._local_state.received_through
+            or self.next_slot <= self._local_state.installing_through
+        )
 
     def sizes(self) -> list[Size]:
         options = self._options
@@ -102,7 +105,7 @@ class Inflight:
     def advance(self, sender: NodeId) -> None:
         """Advance ``chosen_through`` over the consecutive slots that have a quorum after ``sender``'s vote."""
         while (proposal := self.proposals.get(Slot(self.chosen_through + 1))) is not None:
-            if not self._standing.membership.is_quorum(proposal.votes):
+            if not self._local_state.membership.is_quorum(proposal.votes):
                 return
             self.chosen_through = proposal.accept.slot
             self._peers.decisive = sender
@@ -117,11 +120,11 @@ class Inflight:
 
     def send_withheld(self, peer: Peer) -> None:
         """Send a peer the proposals that flow control held back, as far as its limit now allows."""
-        peer.is_withheld_from = False
+        peer.has_withheld_accepts = False
         for slot, proposal in self.proposals.items():
             if slot not in peer.in_flight and peer.node not in proposal.votes:
                 self._send_accept(peer, self._with_chosen_through(proposal.accept))
-                if peer.is_withheld_from:
+                if peer.has_withheld_accepts:
                     return
 
     def resend_dropped(self) -> None:
@@ -132,7 +135,9 @@ class Inflight:
         for peer in self._peers.voters:
             in_flight = peer.in_flight
             if in_flight and next(iter(in_flight.values()))[1] < peer.dropped_before:
-                peer.land([slot for slot, (_, sent_in) in in_flight.items() if sent_in < peer.dropped_before])
+                peer.remove_in_flight(
+                    [slot for slot, (_, sent_in) in in_flight.items() if sent_in < peer.dropped_before]
+                )
                 self.send_withheld(peer)
 
     def _with_chosen_through(self, accept: Accept) -> Accept:
@@ -151,7 +156,7 @@ class Inflight:
         if in_flight and (
             size > self._options.peer_in_flight_bytes_max or len(in_flight) >= self._options.accept_ahead_slots_max
         ):
-            peer.is_withheld_from = True
+            peer.has_withheld_accepts = True
             return
         if accept.slot not in in_flight:
             in_flight[accept.slot] = len(accept.value), peer.asked_round

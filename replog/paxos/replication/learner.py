@@ -28,12 +28,12 @@ class Learner:
         options: PaxosOptions,
         recovered: Recovered,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         checksum: Callable[[bytes], int],
     ) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._checksum = checksum
         self.damaged_received_count = 0
         self._durable: dict[Slot, AcceptedSlot] = {record.slot: record for record in recovered.accepted}
@@ -59,14 +59,14 @@ class Learner:
     def on_durable(self, records: Sequence[AcceptedSlot]) -> None:
         """Record that ``records`` are now durable in this node's log."""
         for record in records:
-            if record.slot > self._standing.chosen_through:
+            if record.slot > self._local_state.chosen_through:
                 held = self._durable.get(record.slot)
                 if held is None or self._taught.get(record.slot) is not held:
                     self._durable[record.slot] = record
 
     def advance(self) -> Slot:
-        """Release the next slots that are both chosen and durable here, in order (P7). Return the new commit position."""
-        start = through = self._standing.chosen_through
+        """Release the next slots that are chosen and durable here, in order (P7). Return the new commit position."""
+        start = through = self._local_state.chosen_through
         while (record := self._durable.get(Slot(through + 1))) is not None:
             is_hinted = record.ballot == self._hint_ballot and record.slot <= self._hint_through  # P6
             if not is_hinted and self._taught.get(record.slot) is not record:  # P8
@@ -84,18 +84,21 @@ class Learner:
         """Store the chosen values of a catch-up reply that extend the log without a gap or repair a corrupt slot (P8,
         P10).
 
-        Returns the new ``LocalState.taught_through``.
+        Returns the new ``LocalState.received_through``.
         """
-        start = through = self._standing.taught_through
+        start = through = self._local_state.received_through
         for record in message.slots:
             is_next = record.slot == through + 1
-            if not is_next and record.slot not in self._standing.damaged:
+            if not is_next and record.slot not in self._local_state.damaged:
                 continue
             if self._checksum(record.value) != record.crc:
                 self.damaged_received_count += 1
                 continue
             if is_next:
-                assert record.slot > self._standing.chosen_through, (record.slot, self._standing.chosen_through)  # P7
+                assert record.slot > self._local_state.chosen_through, (
+                    record.slot,
+                    self._local_state.chosen_through,
+                )  # P7
                 self._taught[record.slot] = record
                 through = record.slot
                 if (membership := decode_membership(record.value)) is not None:
@@ -111,16 +114,16 @@ class Learner:
 
         Records above the snapshot stay, because the log marks them as chosen or is about to.
         """
-        chosen_through = self._standing.chosen_through
+        chosen_through = self._local_state.chosen_through
         self._outbox.store_chosen_through(chosen_through)
         self._taught = {slot: record for slot, record in self._taught.items() if slot > chosen_through}
         self._durable = {slot: record for slot, record in self._durable.items() if slot > chosen_through}
 
     def check_invariants(self) -> None:
         """Assert that only records above the commit position are held."""
-        chosen_through, taught_through = self._standing.chosen_through, self._standing.taught_through
+        chosen_through, received_through = self._local_state.chosen_through, self._local_state.received_through
         if self._durable:
             assert min(self._durable) > chosen_through, (chosen_through, sorted(self._durable))  # P7
         if self._taught:
             assert min(self._taught) > chosen_through, (chosen_through, sorted(self._taught))  # P7
-            assert max(self._taught) <= taught_through, (taught_through, sorted(self._taught))  # P8
+            assert max(self._taught) <= received_through, (received_through, sorted(self._taught))  # P8

@@ -31,11 +31,11 @@ class LogTime:
     """Tracks the voters' clocks and computes the next timestamp from them."""
 
     def __init__(
-        self, options: PaxosOptions, outbox: Outbox, standing: LocalState, peers: Peers, now_s: float, time_ms: int
+        self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, peers: Peers, now_s: float, time_ms: int
     ) -> None:
         self._offset_max_ms = options.clock_offset_max_s * 1000
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self.astray: frozenset[NodeId] = frozenset()
         """The nodes whose clocks were more than ``clock_offset_max_s`` from the quorum clock in both recent rounds."""
@@ -49,14 +49,14 @@ class LogTime:
         """The last known offset of the quorum clock. It stays in use without a quorum, and on a sole voter."""
         self._stamp_ms = 0.0
         self._stamped_at_s = now_s
-        self._is_astray_told = False
-        self._is_ahead_told = False
+        self._is_astray_reported = False
+        self._is_ahead_reported = False
 
     # --- inputs ---
 
     def tick(self, now_s: float, time_ms: int) -> None:
         """Update this node's clocks: ``now_s`` is monotonic time, and ``time_ms`` is wall-clock time."""
-        if self._standing.is_lone_voter:
+        if self._local_state.is_lone_voter:
             self._follow(time_ms - now_s * 1000, now_s - self._now_s)
         self._time_ms = time_ms
         self._now_s = now_s
@@ -92,7 +92,7 @@ class LogTime:
             self.on_clock(peer, time_ms)
 
     def is_known(self, peer: Peer) -> bool:
-        """Return whether the peer's clock reading is recent. An older one is ignored, as the clock may have been set."""
+        """Return whether the peer's clock reading is recent. An old one is ignored, as clocks get corrected."""
         return self._now_s - peer.clock_heard_s <= self._heard_max_s
 
     def on_stamp(self, stamp_ms: int) -> None:
@@ -117,19 +117,19 @@ class LogTime:
         return max(self._stamp_ms + elapsed_ms * (1 - SLEW), lead_ms + self._now_s * 1000)
 
     def _quorum_lead_ms(self) -> float | None:
-        standing = self._standing
-        if standing.is_lone_voter:
+        local_state = self._local_state
+        if local_state.is_lone_voter:
             return self._believed_ms
         known = [peer.clock_lead_ms for peer in self._peers.voters if self.is_known(peer)]
-        if standing.node in standing.membership.voters:
+        if local_state.node in local_state.membership.voters:
             known.append(self._own_lead_ms)
         known.sort()
-        count = standing.membership.quorum_count
+        count = local_state.membership.quorum_count
         return known[-count] if len(known) >= count else None
 
     def _far_from(self, lead_ms: float) -> frozenset[NodeId]:
         """Return the nodes, this one included, whose recent clock offsets are too far from ``lead_ms``."""
-        far = [self._standing.node] if abs(self._own_lead_ms - lead_ms) > self._offset_max_ms else []
+        far = [self._local_state.node] if abs(self._own_lead_ms - lead_ms) > self._offset_max_ms else []
         for peer in self._peers.values():
             if abs(peer.clock_lead_ms - lead_ms) > self._offset_max_ms and self.is_known(peer):
                 far.append(peer.node)
@@ -166,10 +166,10 @@ class LogTime:
             return  # no quorum to compare with; keep the last result
         before, self._suspected = self._suspected, self._far_from(lead_ms)
         self.astray = before & self._suspected
-        is_astray, is_ahead = self._standing.node in self.astray, self._ahead_of_ms(lead_ms) > self._offset_max_ms
-        if is_astray != self._is_astray_told:
+        is_astray, is_ahead = self._local_state.node in self.astray, self._ahead_of_ms(lead_ms) > self._offset_max_ms
+        if is_astray != self._is_astray_reported:
             kind = NoticeKind.CLOCK_ASTRAY if is_astray else NoticeKind.CLOCK_AGREES
             self._outbox.notice(kind, offset_ms=self.offset_ms)
-        if is_ahead and not self._is_ahead_told:
+        if is_ahead and not self._is_ahead_reported:
             self._outbox.notice(NoticeKind.LOG_TIME_AHEAD, ahead_ms=self.ahead_ms)
-        self._is_astray_told, self._is_ahead_told = is_astray, is_ahead
+        self._is_astray_reported, self._is_ahead_reported = is_astray, is_ahead

@@ -58,18 +58,18 @@ class Proposer:
         self,
         options: PaxosOptions,
         outbox: Outbox,
-        standing: LocalState,
+        local_state: LocalState,
         peers: Peers,
         waiting: Batcher,
         checksum: Callable[[bytes], int],
     ) -> None:
-        self._node = standing.node
+        self._node = local_state.node
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._peers = peers
         self.ballot = BALLOT_ZERO
-        self.inflight = Inflight(options, outbox, standing, peers)
+        self.inflight = Inflight(options, outbox, local_state, peers)
         self._waiting = waiting
         self._checksum = checksum
         self.role = Role.FOLLOWING
@@ -110,7 +110,7 @@ class Proposer:
         return bool(self.inflight.proposals) if self.is_leading else self.role is Role.PREPARING
 
     @property
-    def is_standing(self) -> bool:
+    def is_candidate(self) -> bool:
         """Whether this node is a candidate: it has started a ballot but does not lead yet."""
         return not (self.is_following or self.is_leading)
 
@@ -160,7 +160,7 @@ class Proposer:
             peer.promised = message.ballot
         self._promises.on_promise(sender, message)
         complete = self._promises.complete
-        if self._standing.membership.is_quorum(complete):
+        if self._local_state.membership.is_quorum(complete):
             self._become(Role.CATCHING_UP)
             self.catch_up_through = self._promises.chosen_through(complete)
 
@@ -171,7 +171,7 @@ class Proposer:
         self._become(Role.LEADING)
         self.inflight.chosen_through = learned_through
         self.inflight.next_slot = Slot(learned_through + 1)
-        plan = self._promises.plan(self._standing.membership, above=learned_through)
+        plan = self._promises.plan(self._local_state.membership, above=learned_through)
         no_op_crc = self._checksum(NO_OP)
         for record in plan.values:
             if record is None:
@@ -183,7 +183,7 @@ class Proposer:
             self.barrier_slot = self.stop_slot = Slot(self.inflight.next_slot - 1)
         else:
             self.barrier_slot = self.inflight.next_slot
-            self._propose_members(self._standing.membership)
+            self._propose_members(self._local_state.membership)
         self._outbox.notice(
             NoticeKind.BECAME_LEADER,
             ballot=str(self.ballot),
@@ -205,7 +205,7 @@ class Proposer:
     def change_members(self, membership: Membership) -> None:
         """Propose a membership change as the last value of this ballot. Earlier slots may still be in flight (M1)."""
         assert self.can_change_members, (self.role, self.stop_slot, self.inflight.chosen_through)  # M1
-        assert membership.follows(self._standing.membership), (membership, self._standing.membership)
+        assert membership.follows(self._local_state.membership), (membership, self._local_state.membership)
         self.stop_slot = self.inflight.next_slot
         self.last_change = self.stop_slot, membership
         self._propose_members(membership)
@@ -235,7 +235,7 @@ class Proposer:
 
     def on_accepted(self, sender: NodeId, message: Accepted) -> None:
         """Count a phase 2b vote. Each voter counts once per slot, and only at the current ballot (P5)."""
-        membership = self._standing.membership
+        membership = self._local_state.membership
         if self.role is not Role.LEADING or message.ballot != self.ballot or not membership.is_voter(sender):
             return
         if sender == self._node:
@@ -248,11 +248,11 @@ class Proposer:
             peer.promised = message.ballot
             if message.last_slot > peer.voted_through:
                 peer.voted_through = message.last_slot
-            peer.land([slot for slot in peer.in_flight if message.first_slot <= slot <= message.last_slot])
+            peer.remove_in_flight([slot for slot in peer.in_flight if message.first_slot <= slot <= message.last_slot])
         for number in range(lowest, min(message.last_slot, Slot(self.inflight.next_slot - 1)) + 1):
             proposal = self.inflight.proposals[Slot(number)]
             proposal.votes.add(sender)
-        if peer is not None and peer.is_withheld_from:
+        if peer is not None and peer.has_withheld_accepts:
             self.inflight.send_withheld(peer)
         self.inflight.advance(sender)
 
@@ -274,7 +274,7 @@ class Proposer:
 
     def on_link_opened(self, peer: Peer) -> None:
         """Resend the Prepare or Accepts that ``peer`` has not answered; the old connection may have lost them."""
-        peer.end_flight()
+        peer.clear_in_flight()
         if not peer.is_voter:
             return
         if self.role is Role.PREPARING:
@@ -288,7 +288,7 @@ class Proposer:
         if self.role is Role.FOLLOWING or message.ballot != self.ballot:
             return
         self._nacked_by.add(sender)
-        membership = self._standing.membership
+        membership = self._local_state.membership
         others = set(membership.voters) - self._nacked_by
         if not membership.is_quorum(others):
             self.step_down(f"a quorum is out of reach: {message.promise} was promised")
@@ -331,7 +331,7 @@ class Proposer:
         assert not self.stop_slot or after == self.stop_slot + 1, (self.stop_slot, after)  # M1
         if not self.is_following:
             assert self.ballot.node == self._node, self.ballot
-            assert self.ballot.era == self._standing.membership.era, self.ballot  # M2
+            assert self.ballot.era == self._local_state.membership.era, self.ballot  # M2
         if self.is_leading:
             self.inflight.check_window()
         else:

@@ -23,10 +23,10 @@ from replog.paxos.shared.outbox import Outbox, Size
 class Reads:
     """The leader's pending linearizable reads. At most one confirmation round is in flight."""
 
-    def __init__(self, options: PaxosOptions, outbox: Outbox, standing: LocalState) -> None:
+    def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState) -> None:
         self._options = options
         self._outbox = outbox
-        self._standing = standing
+        self._local_state = local_state
         self._ballot = BALLOT_ZERO
         self._round = 0
         self._waiting: list[int] = []
@@ -71,14 +71,14 @@ class Reads:
         self._slot = chosen_through
         self._round += 1
         self._votes = set()
-        self._ask(self._standing.membership.voters)
+        self._ask(self._local_state.membership.voters)
 
     def on_confirmed(self, sender: NodeId, message: Confirmed) -> None:
         if message.ballot != self._ballot or message.round != self._round or not self._asked:
             return
-        if self._standing.membership.is_voter(sender):
+        if self._local_state.membership.is_voter(sender):
             self._votes.add(sender)
-        if self._standing.membership.is_quorum(self._votes):
+        if self._local_state.membership.is_quorum(self._votes):
             self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))
             self._asked = []
 
@@ -86,7 +86,7 @@ class Reads:
         """Resend the current round's Confirm to the voters that have not replied in time."""
         if self._asked and self._asked_at_s <= now_s - self._options.resend_interval_s:
             self._asked_at_s = now_s
-            self._ask([voter for voter in self._standing.membership.voters if voter not in self._votes])
+            self._ask([voter for voter in self._local_state.membership.voters if voter not in self._votes])
 
     def refuse_all(self) -> None:
         """Refuse all pending reads, because this node is no longer the leader."""

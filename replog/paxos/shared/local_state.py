@@ -3,7 +3,7 @@
 All roles share one ``LocalState``, so they cannot disagree. Only ``Replica`` modifies it, through the ``on_...``
 methods. Invariants:
 
-- Log positions never decrease, and ``chosen_through`` never exceeds ``taught_through`` (P7, P8). A decrease would
+- Log positions never decrease, and ``chosen_through`` never exceeds ``received_through`` (P7, P8). A decrease would
   reopen a chosen slot and let a proposal overwrite it (P5).
 - A node that cannot trust its disk does not vote (P9, P10).
 - A node votes only in the ballots of its membership's era (M3, M6).
@@ -41,7 +41,7 @@ class Monotonic:
 class LocalState(Monotonic):
     """This node's identity, membership and log positions. Every role reads it, and only ``Replica`` writes it."""
 
-    rising = frozenset({"chosen_through", "taught_through", "compacted_through", "applied_through"})
+    rising = frozenset({"chosen_through", "received_through", "compacted_through", "applied_through"})
 
     def __init__(self, node: NodeId, recovered: Recovered) -> None:
         self.node = node
@@ -57,7 +57,7 @@ class LocalState(Monotonic):
         """The chosen slots whose log records are corrupt on this node (P10)."""
         self.chosen_through = recovered.chosen_through
         """The commit position: all slots up to here are known to be chosen and were durable on this node."""
-        self.taught_through = recovered.chosen_through
+        self.received_through = recovered.chosen_through
         """Like ``chosen_through``, but including slots from catch-up whose log writes are still pending."""
         self.installing_through = BEFORE_LOG
         """The slot of a fully received snapshot that is being installed. The log is about to be compacted up to here.
@@ -102,7 +102,7 @@ class LocalState(Monotonic):
         """Assert that the log positions are in order and that ``is_voting`` is up to date."""
         chosen_through = self.chosen_through
         assert self.compacted_through <= chosen_through, (self.compacted_through, chosen_through)  # P7
-        assert chosen_through <= self.taught_through, (chosen_through, self.taught_through)  # P8
+        assert chosen_through <= self.received_through, (chosen_through, self.received_through)  # P8
         assert self.is_voting == self._may_vote, (self.membership, self.abstain_reason)  # P9
         for slot in self.damaged:
             assert self.compacted_through <= slot <= chosen_through, self.damaged
@@ -116,7 +116,7 @@ class LocalState(Monotonic):
         self.awaited_peers = tuple(peers)
         self.is_voting = self._may_vote
 
-    def on_distrusted(self, reason: str) -> None:
+    def on_abstained(self, reason: str) -> None:
         """Abstain from now on, under every membership (P9)."""
         self._damaged_reason = self.abstain_reason = reason
         self.is_voting = self._may_vote
@@ -128,11 +128,11 @@ class LocalState(Monotonic):
 
     def on_chosen(self, through: Slot) -> None:
         self.chosen_through = through
-        if through > self.taught_through:
-            self.taught_through = through
+        if through > self.received_through:
+            self.received_through = through
 
-    def on_taught(self, through: Slot) -> None:
-        self.taught_through = through
+    def on_received(self, through: Slot) -> None:
+        self.received_through = through
 
     def on_applied(self, through: Slot) -> None:
         self.applied_through = through

@@ -77,11 +77,11 @@ class Peer:
     """The highest slot that the peer had reported having when the current connection opened. Set by Replica."""
     is_silent: bool = False
     """Whether a catch-up request or snapshot transfer to the peer timed out. Set by CatchUp."""
-    questioned_round: int = 0
+    requested_round: int = 0
     """The value of ``asked_round`` when the last catch-up request was sent to the peer. Set by CatchUp."""
     lacks: set[Slot] = attrs.field(factory=set)
     """The requested slots that the peer could not send because they are corrupt there too. Set by CatchUp."""
-    is_read_for: bool = False
+    has_pending_read: bool = False
     """Whether a log read for the peer is in flight. Set by CatchUpResponder."""
     awaits: Slot = BEFORE_LOG
     """The slot to send to the peer as soon as it is chosen. Set by CatchUpResponder."""
@@ -89,7 +89,7 @@ class Peer:
     in_flight: dict[Slot, tuple[int, int]] = attrs.field(factory=dict)
     """The size and the sending round of each unacknowledged Accept, by slot, oldest first. Set by Inflight."""
     in_flight_bytes: int = 0
-    is_withheld_from: bool = False
+    has_withheld_accepts: bool = False
     """Whether flow control held back an Accept, which is sent after the peer's next vote. Set by Inflight."""
 
     clock_lead_ms: float = 0.0
@@ -107,15 +107,15 @@ class Peer:
 
     @property
     def is_answer_arriving(self) -> bool:
-        """Whether a large message is arriving that may be, or may be delaying, the reply to the last catch-up request."""
-        return self.arriving_rounds > 0 and self.questioned_round >= self.dropped_before
+        """Whether an arriving large message may be, or may be delaying, the reply to the last catch-up request."""
+        return self.arriving_rounds > 0 and self.requested_round >= self.dropped_before
 
     def is_receiving(self, sent_in: int) -> bool:
         """Return whether a message that was sent to the peer in heartbeat round ``sent_in`` may still be in transit."""
         return not self.is_link_closed and self.taken_before <= sent_in
 
-    def fitness_as_source(self) -> tuple[bool, Slot, NodeId]:
-        """Return the peer's rank as a snapshot source. A peer that stopped applying may be unable to send a snapshot."""
+    def snapshot_source_rank(self) -> tuple[bool, Slot, NodeId]:
+        """Return the peer's rank as a snapshot source. A peer that stopped applying may be unable to send one."""
         return (not self.is_silent, self.applied_through or BEFORE_LOG, self.node)
 
     def remembered(self, incarnation: bytes) -> Watermark:
@@ -150,7 +150,7 @@ class Peer:
         self.applied_through = reply.applied_through
         self.held_through = max(self.held_through, reply.chosen_through)
 
-    def land(self, slots: list[Slot]) -> None:
+    def remove_in_flight(self, slots: list[Slot]) -> None:
         """Remove the Accepts for ``slots`` from the peer's in-flight window."""
         for slot in slots:
             self.in_flight_bytes -= self.in_flight.pop(slot)[0]
@@ -161,11 +161,11 @@ class Peer:
         self.silent_quarters = 0
         self.heard_before = max(self.held_through, self.voted_through)
 
-    def end_flight(self) -> None:
+    def clear_in_flight(self) -> None:
         """Forget all unacknowledged Accepts to the peer."""
         self.in_flight.clear()
         self.in_flight_bytes = 0
-        self.is_withheld_from = False
+        self.has_withheld_accepts = False
 
     def close_link(self) -> None:
         """Record a disconnection. The peer may be dead, so forget its last status and everything in flight."""
@@ -174,9 +174,9 @@ class Peer:
         self.is_inside_message = False
         self.follows, self.follows_round = BALLOT_ZERO, -1
         self.reply = None
-        self.is_read_for = False
+        self.has_pending_read = False
         self.awaits = BEFORE_LOG
-        self.end_flight()
+        self.clear_in_flight()
 
 
 class Peers(dict[NodeId, Peer]):
@@ -210,11 +210,11 @@ class Peers(dict[NodeId, Peer]):
             peer.is_voter = membership.is_voter(peer.node)
             peer.is_witness = peer.node in witnesses
             if not peer.is_voter:
-                peer.end_flight()
+                peer.clear_in_flight()
         self.voters = tuple(peer for peer in known if peer.is_voter)
 
     @property
-    def all_heard(self) -> list[Peer]:
+    def members_and_guests(self) -> list[Peer]:
         """All other members, followed by the tracked non-members."""
         return [*self.values(), *self.guests.values()]
 
@@ -238,18 +238,18 @@ class Peers(dict[NodeId, Peer]):
 
     def forget_lacking(self) -> None:
         """Forget which slots peers could not send, since they may have repaired them by now."""
-        for peer in self.all_heard:
+        for peer in self.members_and_guests:
             peer.lacks.clear()
 
     def keep_lacking(self, above: Slot, damaged: frozenset[Slot]) -> None:
-        """Trim each peer's ``lacks`` to the slots that this node still needs: those after ``above`` or in ``damaged``."""
-        for peer in self.all_heard:
+        """Trim each peer's ``lacks`` to the slots that are still needed: those after ``above`` or in ``damaged``."""
+        for peer in self.members_and_guests:
             if peer.lacks:
                 peer.lacks = {slot for slot in peer.lacks if slot > above or slot in damaged}
 
     def ahead(self, slot: Slot) -> list[Peer]:
         """Return the peers that know ``slot`` to be chosen and are not disconnected."""
-        return [peer for peer in self.all_heard if peer.chosen_through >= slot and not peer.is_link_closed]
+        return [peer for peer in self.members_and_guests if peer.chosen_through >= slot and not peer.is_link_closed]
 
     def answering(self, slot: Slot) -> list[Peer]:
         """Return the peers of ``ahead(slot)`` that answered a heartbeat in this round or the previous one."""

@@ -48,7 +48,7 @@ class PendingWrites:
         return now_s - self._pending[0].asked_at_s if self._pending else 0.0
 
     def enter(self, outbox: Outbox, now_s: float) -> tuple[int, LogWrite | None, list[Outbound]]:
-        """Register this turn's write. Return its ticket (or 0), the write, and the messages to send once it is durable."""
+        """Register this turn's write. Return its ticket (or 0), the write, and the messages that wait for it."""
         needs_write = outbox.needs_write()
         if not needs_write and not outbox.after_write:
             return 0, None, []

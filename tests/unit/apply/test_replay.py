@@ -14,7 +14,7 @@ from replog.apply.compatibility import python_tag
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_life, write_meta
 from replog.apply.outcomes import SessionGone
-from replog.apply.replay import interrupts_heard_again, interrupts_heard_later, refuse_other_python, replay
+from replog.apply.replay import defer_interrupts, interrupts_heard_again, refuse_other_python, replay
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission
 from replog.errors import Refused
@@ -134,7 +134,7 @@ def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
 def test_another_thread_leaves_the_handler_alone() -> None:
     """Python would refuse it, and no interrupt comes up there."""
     with ThreadPoolExecutor(1) as pool:
-        inside = pool.submit(interrupts_heard_later()(signal.getsignal), signal.SIGINT).result()
+        inside = pool.submit(defer_interrupts()(signal.getsignal), signal.SIGINT).result()
     assert inside is signal.getsignal(signal.SIGINT)
 
 
@@ -173,7 +173,7 @@ def test_a_log_of_another_python_is_not_run() -> None:
 
 def test_a_state_that_has_applied_nothing_begins_no_new_life() -> None:
     """It would look like a cluster that was brought back, and be empty."""
-    with pytest.raises(Refused, match="nothing to bring back"):
+    with pytest.raises(Refused, match="nothing to restore"):
         begin_new_life(MemoryStateStore(), bytes(16))
 
 

@@ -48,18 +48,18 @@ def accept(slot: int, at: Ballot, value: bytes = b"v", chosen_through: int = 0) 
     return Accept(at, Slot(slot), checksum(value), value, Slot(chosen_through))
 
 
-def standing(start: Recovered | None = None, *, node: NodeId = N1) -> LocalState:
+def local_state(start: Recovered | None = None, *, node: NodeId = N1) -> LocalState:
     return LocalState(node, start or recovered())
 
 
 def members(membership: Membership = THREE, node: NodeId = N1) -> tuple[LocalState, Peers]:
     """Return the local state and the peer records of a new node."""
-    return standing(recovered(membership=membership), node=node), Peers(node, membership)
+    return local_state(recovered(membership=membership), node=node), Peers(node, membership)
 
 
 def acceptor(turn: Outbox, start: Recovered | None = None, options: PaxosOptions | None = None) -> Acceptor:
     start = start or recovered()
-    return Acceptor(options or PaxosOptions(), start, turn, standing(start, node=turn.node), checksum)
+    return Acceptor(options or PaxosOptions(), start, turn, local_state(start, node=turn.node), checksum)
 
 
 def sent(turn: Outbox) -> list[Message]:

@@ -524,7 +524,7 @@ def test_a_damaged_slot_is_asked_for_and_an_abstaining_node_says_so() -> None:
     messages = [outbound.message for outbound in effects.send]
     assert LearnRequest(Slot(4), Slot(4)) in messages
     assert [message.is_voting for message in messages if isinstance(message, HeartbeatReply)] == [False]
-    assert replica.standing.abstain_reason
+    assert replica.local_state.abstain_reason
 
 
 def test_a_higher_membership_in_the_log_is_adopted() -> None:
@@ -692,17 +692,17 @@ def _sent_over_a_closed_link(replica: Replica) -> None:
 
 BROKEN: dict[str, Callable[[Replica], object]] = {
     "its promise is below its ballot": lambda replica: setattr(replica._acceptor, "promise", BALLOT_ZERO),
-    "what is chosen is not taught": lambda replica: replica._standing.__dict__.update(taught_through=Slot(0)),
+    "what is chosen is not taught": lambda replica: replica._local_state.__dict__.update(received_through=Slot(0)),
     "what is chosen is open": lambda replica: replica._acceptor.accepted.update({Slot(1): record(1, ballot(1))}),
     "a lesson is chosen": lambda replica: replica._learner._taught.update({Slot(1): record(1, ballot(1))}),
-    "more is applied than chosen": lambda replica: replica._standing.on_applied(Slot(9)),
+    "more is applied than chosen": lambda replica: replica._local_state.on_applied(Slot(9)),
     "a member is not known": lambda replica: replica._peers.popitem(),
     "it leads and follows": lambda replica: setattr(replica._election, "leader", next(iter(replica._peers))),
     "it leads and takes nothing": lambda replica: setattr(replica._waiting, "is_open", False),
     "its window is miscounted": lambda replica: setattr(replica._proposer.inflight, "proposals_bytes", 1),
     "a gap is left in its window": lambda replica: setattr(replica._proposer.inflight, "next_slot", Slot(9)),
     "something is sent over a closed link": _sent_over_a_closed_link,
-    "a write has no ticket": lambda replica: replica._pending_writes._under_way.append(Written(0, 0.0, (), [], [])),
+    "a write has no ticket": lambda replica: replica._pending_writes._pending.append(Written(0, 0.0, (), [], [])),
 }
 
 

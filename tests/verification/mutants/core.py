@@ -44,7 +44,7 @@ _NO_HELD_ASSERT = Change(
 )
 _NO_CRC_ASSERT = Change(
     ACCEPTOR,
-    "            assert held.crc == message.crc, (message.slot, message.ballot)  # P5: one value a slot and ballot\n",
+    "            assert held.crc == message.crc, (message.slot, message.ballot)  # P5: one value per slot and ballot\n",
     "",
 )
 
@@ -118,10 +118,10 @@ MUTANTS = (
         (
             Change(
                 LEADERSHIP,
-                "self._proposer.begin(above.next_for(self._standing.node), ",
+                "self._proposer.begin(above.next_for(self._local_state.node), ",
                 "resumed = self._acceptor.promise\n"
-                "        fits = resumed.node == self._standing.node and resumed > self._proposer.ballot\n"
-                "        self._proposer.begin(resumed if fits else above.next_for(self._standing.node), ",
+                "        fits = resumed.node == self._local_state.node and resumed > self._proposer.ballot\n"
+                "        self._proposer.begin(resumed if fits else above.next_for(self._local_state.node), ",
             ),
         ),
     ),
@@ -147,8 +147,8 @@ MUTANTS = (
         (
             Change(
                 PROPOSER,
-                "plan = self._promises.plan(self._standing.membership, above=learned_through)",
-                "plan = Promises().plan(self._standing.membership, above=learned_through)",
+                "plan = self._promises.plan(self._local_state.membership, above=learned_through)",
+                "plan = Promises().plan(self._local_state.membership, above=learned_through)",
             ),
         ),
     ),
@@ -210,7 +210,7 @@ MUTANTS = (
         (
             Change(
                 READS,
-                "        self._ask(self._standing.membership.voters)\n\n    def on_confirmed",
+                "        self._ask(self._local_state.membership.voters)\n\n    def on_confirmed",
                 "        self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))\n"
                 "        self._asked = []\n\n    def on_confirmed",
             ),
@@ -376,7 +376,7 @@ MUTANTS = (
             Change(
                 ACCEPTOR,
                 "if message.ballot < self.promise:  # P2",
-                "if message.ballot < self.promise and sender != self._standing.node:",
+                "if message.ballot < self.promise and sender != self._local_state.node:",
             ),
             _NO_PROMISE_ASSERT,
             _NO_HELD_ASSERT,
@@ -388,8 +388,8 @@ MUTANTS = (
         (
             Change(
                 ACCEPTOR,
-                "is_news = message.slot > standing.taught_through",
-                "is_news = message.slot > standing.chosen_through",
+                "is_news = message.slot > local_state.received_through",
+                "is_news = message.slot > local_state.chosen_through",
             ),
         ),
     ),
@@ -481,7 +481,7 @@ MUTANTS = (
     Mutant(
         "a diverged state is never told",
         24,
-        (Change(DIVERGENCE, "if self._standing.membership.is_quorum(against):", "if False:"),),
+        (Change(DIVERGENCE, "if self._local_state.membership.is_quorum(against):", "if False:"),),
     ),
     Mutant(
         "states without a majority are told to nobody",
@@ -500,7 +500,7 @@ MUTANTS = (
         (
             Change(
                 DIVERGENCE,
-                "if self._standing.membership.is_quorum([*agreeing, self._standing.node]):",
+                "if self._local_state.membership.is_quorum([*agreeing, self._local_state.node]):",
                 "if agreeing:",
             ),
         ),
@@ -554,7 +554,7 @@ MUTANTS = (
     Mutant(
         "a peer that fell silent is asked for ever",
         0,
-        (Change(CATCH_UP, "        self._question.peer.is_silent = True\n", ""),),
+        (Change(CATCH_UP, "        self._request.peer.is_silent = True\n", ""),),
     ),
     Mutant(
         "damage is repaired from logs only",
@@ -670,7 +670,9 @@ MUTANTS = (
         "an acceptance is written below the floor of a state that is being installed",
         0,
         (
-            Change(ACCEPTOR, "if is_news and not is_own and message.slot <= standing.installing_through:", "if False:"),
+            Change(
+                ACCEPTOR, "if is_news and not is_own and message.slot <= local_state.installing_through:", "if False:"
+            ),
             Change(PROPOSER, "            and not self.inflight.is_outrun\n", ""),
         ),
     ),
@@ -688,9 +690,9 @@ MUTANTS = (
                 STANDING,
                 "        self.on_chosen(max(self.chosen_through, through))\n",
                 "        self.on_chosen(max(self.chosen_through, through))\n"
-                "        self.taught_through = self.chosen_through\n",
+                "        self.received_through = self.chosen_through\n",
             ),
-            Change(STANDING, '"chosen_through", "taught_through", ', '"chosen_through", '),
+            Change(STANDING, '"chosen_through", "received_through", ', '"chosen_through", '),
         ),
     ),
     Mutant(
@@ -705,7 +707,7 @@ MUTANTS = (
             Change(TEACHER, "import BEFORE_LOG\n", "import BEFORE_LOG, Slot\n"),
             Change(
                 TEACHER,
-                "        assert not slots or slots[-1].slot <= self._standing.chosen_through, slots[-1]  # P8\n",
+                "        assert not slots or slots[-1].slot <= self._local_state.chosen_through, slots[-1]  # P8\n",
                 "",
             ),
         ),
@@ -721,15 +723,19 @@ MUTANTS = (
             ),
             Change(
                 ROLES,
-                "        return slot in self._standing.damaged\n",
-                "        return any(damaged <= slot for damaged in self._standing.damaged)\n",
+                "        return slot in self._local_state.damaged\n",
+                "        return any(damaged <= slot for damaged in self._local_state.damaged)\n",
             ),
         ),
     ),
     Mutant(
         "a full leader hands over once",
         0,
-        (Change(LEADERSHIP, "        self.give_way()\n        self._watch_clock(", "        self._watch_clock("),),
+        (
+            Change(
+                LEADERSHIP, "        self.transfer_if_unfit()\n        self._watch_clock(", "        self._watch_clock("
+            ),
+        ),
     ),
     Mutant(
         "nobody leads a cluster that is full",
@@ -737,8 +743,8 @@ MUTANTS = (
         (
             Change(
                 LEADERSHIP,
-                "return self._standing.may_lead and not self._fitness.is_disk_stalled",
-                "return self._standing.may_lead and self._fitness.is_able",
+                "return self._local_state.may_lead and not self._fitness.is_disk_stalled",
+                "return self._local_state.may_lead and self._fitness.is_able",
             ),
         ),
     ),
@@ -759,8 +765,8 @@ MUTANTS = (
         (
             Change(
                 ACCEPTOR,
-                'phase 1 b)."""\n        if not self._may_answer(sender, message.ballot):\n',
-                'phase 1 b)."""\n        if not self._standing.is_voting and not self._standing.abstain_reason:\n',
+                'phase 1b)."""\n        if not self._may_answer(sender, message.ballot):\n',
+                'phase 1b)."""\n        if not self._local_state.is_voting and not self._local_state.abstain_reason:\n',
             ),
         ),
     ),
@@ -770,9 +776,9 @@ MUTANTS = (
         (
             Change(
                 ACCEPTOR,
-                'overwrite what is chosen.\n        """\n        if not self._may_answer(sender, message.ballot):\n',
-                'overwrite what is chosen.\n        """\n'
-                "        if not self._standing.is_voting and not self._standing.abstain_reason:\n",
+                'overwrite the chosen one.\n        """\n        if not self._may_answer(sender, message.ballot):\n',
+                'overwrite the chosen one.\n        """\n'
+                "        if not self._local_state.is_voting and not self._local_state.abstain_reason:\n",
             ),
         ),
     ),
@@ -782,9 +788,9 @@ MUTANTS = (
         (
             Change(
                 ACCEPTOR,
-                'promises nothing for later."""\n        if not self._may_answer(sender, message.ballot):\n',
-                'promises nothing for later."""\n'
-                "        if not self._standing.is_voting and not self._standing.abstain_reason:\n",
+                'promises nothing."""\n        if not self._may_answer(sender, message.ballot):\n',
+                'promises nothing."""\n'
+                "        if not self._local_state.is_voting and not self._local_state.abstain_reason:\n",
             ),
         ),
     ),
@@ -879,10 +885,10 @@ MUTANTS = (
                 LEADERSHIP,
                 "        if proposer.is_following:\n",
                 "        if proposer.is_following and self._election.leader is None and self.times_leader:\n"
-                "            return self._standing.node\n"
+                "            return self._local_state.node\n"
                 "        if proposer.is_following:\n",
             ),
-            Change(LEADERSHIP, "        assert self.leader != self._standing.node, self.leader\n", ""),
+            Change(LEADERSHIP, "        assert self.leader != self._local_state.node, self.leader\n", ""),
         ),
     ),
     Mutant(
@@ -907,8 +913,8 @@ MUTANTS = (
         (
             Change(
                 STANDING,
-                "    def on_taught(self, through: Slot) -> None:\n        self.taught_through = through\n",
-                "    def on_taught(self, through: Slot) -> None:\n        self.on_chosen(through)\n",
+                "    def on_received(self, through: Slot) -> None:\n        self.received_through = through\n",
+                "    def on_received(self, through: Slot) -> None:\n        self.on_chosen(through)\n",
             ),
         ),
     ),
@@ -932,7 +938,11 @@ MUTANTS = (
     Mutant(
         "a flush takes a part of a slot with it",
         20,
-        (Change("apply/applier.py", "if self._is_flushing or self._under_way is not None:", "if self._is_flushing:"),),
+        (
+            Change(
+                "apply/applier.py", "if self._is_flushing or self._current_steps is not None:", "if self._is_flushing:"
+            ),
+        ),
     ),
     Mutant(
         "a read is answered in the middle of a slot",
@@ -945,7 +955,7 @@ MUTANTS = (
             ),
             Change(
                 "apply/applier.py",
-                '        assert self._under_way is None, "a read inside a slot would see a part of it"\n',
+                '        assert self._current_steps is None, "a read inside a slot would see a part of it"\n',
                 "",
             ),
         ),
@@ -1239,7 +1249,7 @@ MUTANTS = (
     Mutant(
         "a state is fetched again and again for a damaged slot that is applied",
         0,
-        (Change(CATCH_UP, "            if slot <= self._standing.applied_through:\n", "            if False:\n"),),
+        (Change(CATCH_UP, "            if slot <= self._local_state.applied_through:\n", "            if False:\n"),),
     ),
     Mutant(
         "a client that finds no leader asks again at once",
@@ -1469,7 +1479,7 @@ MUTANTS = (
     Mutant(
         "a candidate goes on standing beside a leader above it",
         0,
-        (Change(LEADERSHIP, "if self._proposer.is_standing and ballot > self._proposer.ballot:", "if False:"),),
+        (Change(LEADERSHIP, "if self._proposer.is_candidate and ballot > self._proposer.ballot:", "if False:"),),
     ),
     Mutant(
         "a full disk keeps the only state to itself",

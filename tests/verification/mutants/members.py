@@ -31,7 +31,7 @@ MUTANTS = (
             ),
             Change(
                 ACCEPTOR,
-                "        self.promise = max(self.promise, floor_of_era(self._standing.membership.era))\n",
+                "        self.promise = max(self.promise, floor_of_era(self._local_state.membership.era))\n",
                 "        pass\n",
             ),
         ),
@@ -104,11 +104,12 @@ MUTANTS = (
         "a candidate takes a later era, and acceptors vote in one they have not learned",
         0,
         (
-            Change(ELECTION, " and ballot.round < self._standing.rounds_end:", ":"),
-            Change(ACCEPTOR, "            return ballot.round < standing.rounds_end\n", "            return True\n"),
+            Change(ELECTION, " and ballot.round < self._local_state.rounds_end:", ":"),
+            Change(ACCEPTOR, "            return ballot.round < local_state.rounds_end\n", "            return True\n"),
             Change(
                 LEADERSHIP,
-                "        assert above.era == self._standing.membership.era, (above, self._standing.membership)  # M3\n",
+                "        assert above.era == self._local_state.membership.era, "
+                "(above, self._local_state.membership)  # M3\n",
                 "",
             ),
         ),
@@ -154,7 +155,7 @@ MUTANTS = (
     Mutant(
         "a change forgets where the others are",
         0,
-        (Change(MEMBERS, "merge_member_info(current.described, told, ", "merge_member_info((), told, "),),
+        (Change(MEMBERS, "merge_member_info(current.described, updates, ", "merge_member_info((), told, "),),
     ),
     Mutant(
         "who has stayed at one node does not hear of newcomers",
@@ -165,7 +166,7 @@ MUTANTS = (
     Mutant(
         "a question that came before its era is forgotten",
         0,
-        (Change(MEMBERS, "        self._early = sender.node, message\n", ""),),
+        (Change(MEMBERS, "        self._deferred_prepare = sender.node, message\n", ""),),
     ),
     Mutant(
         "a removed node ends while the new voters may need it",
@@ -175,7 +176,7 @@ MUTANTS = (
     Mutant(
         "a member ends at one word",
         0,
-        (Change(MEMBERS, "        if self._standing.node not in membership.members:\n", "        if True:\n"),),
+        (Change(MEMBERS, "        if self._local_state.node not in membership.members:\n", "        if True:\n"),),
     ),
     Mutant(
         "a removed node is never told",
@@ -185,7 +186,7 @@ MUTANTS = (
     Mutant(
         "learners hear of slots by heartbeats only",
         0,
-        (Change(REPLICA, "        self._teacher.on_released(released)\n", ""),),
+        (Change(REPLICA, "        self._responder.on_released(released)\n", ""),),
     ),
     Mutant(
         "a node that rejoins keeps what its old name promised",
@@ -284,9 +285,9 @@ MUTANTS = (
         (
             Change(
                 RETENTION,
-                "    held = held_by_states(standing, peers)\n    if not",
-                "    held = held_by_states(standing, peers)\n"
-                "    held = standing.chosen_through if standing.is_witness else held\n"
+                "    held = held_by_full_voters(local_state, peers)\n    if not",
+                "    held = held_by_full_voters(local_state, peers)\n"
+                "    held = local_state.chosen_through if local_state.is_witness else held\n"
                 "    if not",
             ),
         ),
@@ -297,8 +298,8 @@ MUTANTS = (
         (
             Change(
                 RETENTION,
-                "        held = max(held, _held(standing, peers, standing.witnesses))\n",
-                "        held = standing.chosen_through\n",
+                "        held = max(held, _held(local_state, peers, local_state.witnesses))\n",
+                "        held = local_state.chosen_through\n",
             ),
         ),
     ),
@@ -325,8 +326,8 @@ MUTANTS = (
         (
             Change(
                 MEMBERS,
-                "        return not standing.witnesses or held_by_states",
-                "        return True or held_by_states",
+                "        return not local_state.witnesses or held_by_full_voters",
+                "        return True or held_by_full_voters",
             ),
         ),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
@@ -340,7 +341,7 @@ MUTANTS = (
     Mutant(
         "a removed witness lets go of what is still needed",
         0,
-        (Change(RETENTION, "    if standing.node not in standing.membership.members:\n", "    if False:\n"),),
+        (Change(RETENTION, "    if local_state.node not in local_state.membership.members:\n", "    if False:\n"),),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
     ),
     Mutant(

@@ -153,7 +153,7 @@ class Stage:
         self._said.clear()
 
     def do_leading(self, words: list[str]) -> None:
-        """``leading n1 of 3 [option=value ...]``: silently start a cluster, elect n1 and open a session for client c."""
+        """``leading n1 of 3 [option=value ...]``: silently start a cluster, elect n1 and open client c's session."""
         self.do_cluster(words[2:])
         self.do_elect(words[:1])
         self.do_session(["c", words[0]])
@@ -336,7 +336,7 @@ class Stage:
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, is_full=True, has_no_room=True)
 
     def do_kill(self, words: list[str]) -> None:
-        """``kill n3 after StoreChunk``, ``kill n3 before any``: crash n3 at its next job of that type, or of any type."""
+        """``kill n3 after StoreChunk``, ``kill n3 before any``: crash n3 at its next job of that or any type."""
         when = words[1] if words[2] == "any" else f"{words[1]} {words[2]}"
         self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, crash_at_job=when)
 
@@ -376,7 +376,7 @@ class Stage:
         self._host(words[0]).disk.write([LogWrite(_ballot(words[1]), (), None)])
 
     def do_members(self, words: list[str]) -> None:
-        """``members n1 3 1.n1 2``: write membership version 2 to the stopped n1, as accepted in slot 3 at ballot 1.n1."""
+        """``members n1 3 1.n1 2``: write membership version 2 to the stopped n1, accepted in slot 3 at ballot 1.n1."""
         value = encode_value(msgspec.structs.replace(self.membership, version=int(words[3])))
         record = AcceptedSlot(Slot(int(words[1])), _ballot(words[2]), crc32c(value), value)
         self._host(words[0]).disk.write([LogWrite(None, (record,), None)])

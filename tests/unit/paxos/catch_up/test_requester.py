@@ -7,7 +7,7 @@ from itertools import pairwise
 import msgspec
 
 from replog.paxos.ballot import Slot
-from replog.paxos.catch_up.requester import FROM_NOTHING_SLOTS_MAX
+from replog.paxos.catch_up.requester import EMPTY_LOG_LAG_SLOTS_MAX
 from replog.paxos.catch_up.responder import CatchUpResponder
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Learn, LearnRequest, SnapshotChunk
@@ -32,9 +32,9 @@ def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
 def test_a_newcomer_replays_a_short_log_and_fetches_the_state_of_a_long_one() -> None:
     """Though the whole log is there: a state is as large as what it holds, a log as long as the cluster is old."""
     short, long = Learning(options=SLOW), Learning(options=SLOW)
-    short.say(N2, FROM_NOTHING_SLOTS_MAX, 0)
-    long.say(N2, FROM_NOTHING_SLOTS_MAX + 1, 0)
-    assert short.ask(0.0) == [LearnRequest(Slot(1), Slot(FROM_NOTHING_SLOTS_MAX))]
+    short.say(N2, EMPTY_LOG_LAG_SLOTS_MAX, 0)
+    long.say(N2, EMPTY_LOG_LAG_SLOTS_MAX + 1, 0)
+    assert short.ask(0.0) == [LearnRequest(Slot(1), Slot(EMPTY_LOG_LAG_SLOTS_MAX))]
     assert long.catch_up.fetched_bytes is None
     assert long.ask(0.0) == [FetchSnapshot(b"", 0)]
     assert long.catch_up.fetched_bytes == 0
@@ -74,7 +74,7 @@ def test_memory_for_lessons_is_bounded() -> None:
 def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
     """P10: a damaged chosen record is asked for by its slot, of who still has it, and stored again."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
-    role.standing.on_applied(Slot(9))
+    role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
     assert role.ask(0.0) == []
     role.say(N3, 9, 3)
@@ -88,19 +88,19 @@ def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
     """A bad block of the disk holds hundreds of them: at two a second a node is without them for minutes."""
     damaged = tuple(Slot(slot) for slot in (*range(2, 400, 2), 1_500))
     role = Learning(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
-    role.standing.on_applied(Slot(2_000))
+    role.local_state.on_applied(Slot(2_000))
     role.say(N2, 2_000, 0)
     assert role.ask(0.0) == [LearnRequest(Slot(2), Slot(398))]
     role.learn(N2, *(record(slot, ballot(1)) for slot in range(2, 399)), chosen_through=2_000)
     assert [stored.slot for stored in role.turn.records] == list(damaged[:-1])
-    role.standing.on_stored(role.turn.records)
+    role.local_state.on_stored(role.turn.records)
     assert role.ask(2.0)[1:] == [LearnRequest(Slot(1_500), Slot(1_500))]
 
 
 def test_what_nobody_has_is_looked_for_now_and_then() -> None:
     """And not in each turn: it may be the whole log."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
-    role.standing.on_applied(Slot(9))
+    role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
     role.ask(0.0)
     role.say(N3, 9, 3)
@@ -111,7 +111,7 @@ def test_what_nobody_has_is_looked_for_now_and_then() -> None:
 def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
     """One question at a time: while a repair finds no answer, every other question is about what comes next."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
-    role.standing.on_applied(Slot(7))
+    role.local_state.on_applied(Slot(7))
     role.say(N2, 9, 0)
     for now_s in range(4):
         asked = role.ask(float(now_s))
@@ -131,14 +131,14 @@ def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
     role.ask(12.0)
     assert role.take_piece(N2, 0, slot=6) == [(b"i", 0)]
     role.install(6)
-    own = role.standing
+    own = role.local_state
     assert (own.damaged, own.chosen_through, own.compacted_through) == (set(), 7, 6)
 
 
 def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
     """The state has it already: whoever may have the slot is asked now and then, whoever is silent, too."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
-    role.standing.on_applied(Slot(7))
+    role.local_state.on_applied(Slot(7))
     role.say(N2, 7, 0)
     role.say(N3, 7, 0)
     for now_s in range(20):
@@ -160,7 +160,7 @@ def test_below_every_floor_a_state_is_fetched_piece_by_piece() -> None:
     role.take_piece(N2, 4)
     role.install(50)
     assert role.ask(0.0)[:2] == [FetchSnapshot(b"", 0), FetchSnapshot(b"i", 4)]
-    assert (role.standing.chosen_through, role.standing.compacted_through) == (50, 50)
+    assert (role.local_state.chosen_through, role.local_state.compacted_through) == (50, 50)
 
 
 def test_a_sender_that_lost_the_image_begins_another() -> None:
@@ -403,7 +403,7 @@ def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
     assert role.take_piece(N2, 0, slot=55) == [(b"i", 0)]
     role.install(55)
     assert not role.catch_up.is_behind
-    assert role.standing.chosen_through == 60
+    assert role.local_state.chosen_through == 60
 
 
 def listening() -> Learning:
@@ -430,27 +430,27 @@ def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
 
 def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
     """M14: from memory, one piece at a time, and nothing that it did not ask for."""
-    standing, peers = members(Membership(2, (N1,), (N2, N3)))
+    local_state, peers = members(Membership(2, (N1,), (N2, N3)))
     turn, records = Outbox(N1), [record(slot, ballot(1)) for slot in range(1, 6)]
-    teacher = CatchUpResponder(PaxosOptions(piece_slots_max=2), turn, standing)
-    teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
-    teacher.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
-    teacher.on_learn_request(peers[N3], LearnRequest(Slot(5), Slot(9)))
-    standing.on_chosen(Slot(1))
-    teacher.on_released(records[:1])
+    responder = CatchUpResponder(PaxosOptions(piece_slots_max=2), turn, local_state)
+    responder.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
+    responder.on_learn_request(peers[N2], LearnRequest(Slot(2), Slot(9)))
+    responder.on_learn_request(peers[N3], LearnRequest(Slot(5), Slot(9)))
+    local_state.on_chosen(Slot(1))
+    responder.on_released(records[:1])
     assert sent(turn) == []
-    standing.on_chosen(Slot(4))
-    teacher.on_released(records[1:4])
+    local_state.on_chosen(Slot(4))
+    responder.on_released(records[1:4])
     assert [(one.target, one.message) for one in turn.sends] == [(N2, Learn(Slot(4), tuple(records[1:3])))]
     peers[N3].close_link()
-    standing.on_chosen(Slot(5))
-    teacher.on_released(records[4:])
+    local_state.on_chosen(Slot(5))
+    responder.on_released(records[4:])
     assert len(turn.sends) == 1
 
 
 def test_who_waits_for_its_disk_listens_to_nothing_more() -> None:
     """What is taught faster than a slow disk takes it would fill the memory."""
     role = listening()
-    role.standing.on_taught(Slot(role.catch_up._options.piece_slots_max))
+    role.local_state.on_received(Slot(role.catch_up._options.piece_slots_max))
     role.catch_up.listen()
     assert role.turn.sends == []

@@ -146,7 +146,7 @@ def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
     for _ in range(2):
         round_with(role, {N2: {"promise": mine}, N3: {"promise": ballot(99, 3)}}, leading=mine)
     assert role.is_happy
-    assert role.should_rise()
+    assert role.should_raise_ballot()
     assert role.highest_seen == ballot(99, 3)
 
 
@@ -156,7 +156,7 @@ def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
     mine = ballot(6)
     for _ in range(9):
         round_with(role, {N2: {"promise": mine}, N3: {"promise": ballot(7, 3), "led": True}}, leading=mine)
-    assert not role.should_rise()
+    assert not role.should_raise_ballot()
 
 
 def test_a_node_says_that_it_is_led_while_it_hears_the_leader_it_promised() -> None:
@@ -183,9 +183,9 @@ def test_a_closed_link_to_the_leader_starts_a_round_at_once() -> None:
     close_link(role, N2, 5.0)
     assert (role.round_at_s, role.is_happy) == (5.0, False)
     role.begin_round(BALLOT_ZERO, Slot(0), 5.0)
-    assert not role.is_ready_to_judge
+    assert not role.can_end_round_early
     role.on_reply(role._peers[N3], reply(role))
-    assert role.is_ready_to_judge
+    assert role.can_end_round_early
     role.judge(ballot(1, 2), is_leading=False)
     assert wants_to_take_over(role, accepted=3)
 
@@ -324,9 +324,9 @@ def test_under_suspicion_only_answers_to_later_questions_count() -> None:
     close_link(role, N2, 0.05)
     role.begin_round(BALLOT_ZERO, Slot(0), 0.05)
     assert not role.on_reply(role._peers[N3], before)
-    assert not role.is_ready_to_judge
+    assert not role.can_end_round_early
     assert role.on_reply(role._peers[N3], reply(role))
-    assert role.is_ready_to_judge
+    assert role.can_end_round_early
 
 
 def test_a_node_that_leads_names_no_leader() -> None:
@@ -343,10 +343,10 @@ def test_who_was_held_up_reads_before_it_judges() -> None:
     """A round that ends far too late is put off by a moment, once: the answers of meanwhile wait in the sockets."""
     role = election()
     role.begin_round(BALLOT_ZERO, Slot(0), 0.0)
-    assert not role.has_been_held_up(0.11)
-    assert role.has_been_held_up(0.7)
+    assert not role.extend_round_if_paused(0.11)
+    assert role.extend_round_if_paused(0.7)
     assert 0.7 < role.round_at_s < 0.72
-    assert not role.has_been_held_up(0.75)
+    assert not role.extend_round_if_paused(0.75)
 
 
 # --- silence ---
@@ -364,7 +364,7 @@ def test_who_neither_asks_nor_answers_for_a_whole_round_is_told_silent() -> None
     role = election()
     assert told_silent(role) == []
     assert told_silent(role) == [(N2, 1), (N3, 1)]
-    role.hearing.on_asked(role._peers[N2], BALLOT_ZERO, role.round)
+    role.failure_detector.on_asked(role._peers[N2], BALLOT_ZERO, role.round)
     assert told_silent(role) == [(N3, 2)]
     assert told_silent(role) == [(N2, 1), (N3, 3)]
 

@@ -17,9 +17,9 @@ LED = ballot(4, 2)
 """The ballot of n2, which this node follows."""
 
 
-def hearing() -> tuple[FailureDetector, Peers]:
-    standing, peers = members(FIVE)
-    return FailureDetector(PaxosOptions(), Outbox(N1), standing, peers), peers
+def failure_detector() -> tuple[FailureDetector, Peers]:
+    local_state, peers = members(FIVE)
+    return FailureDetector(PaxosOptions(), Outbox(N1), local_state, peers), peers
 
 
 def follower() -> Election:
@@ -46,7 +46,7 @@ def pass_rounds(role: Election, rounds: int, *, promise: Ballot = LED, accepts: 
 def test_a_leader_in_the_middle_of_a_long_message_is_not_silent() -> None:
     """Its heartbeats and answers wait behind that; TCP may pause for a second, and then the leader is missed."""
     role = follower()
-    role.hearing.on_arriving(N2)
+    role.failure_detector.on_arriving(N2)
     assert pass_rounds(role, 9)
     assert (role.is_happy, role.leader) == (True, N2)
     assert not pass_rounds(role, 4)
@@ -65,7 +65,7 @@ def test_bytes_alone_are_no_leader_for_ever() -> None:
     role = follower()
     calm = 0
     while calm < 1000:
-        role.hearing.on_arriving(N2)
+        role.failure_detector.on_arriving(N2)
         if not pass_rounds(role, 1):
             break
         calm += 1
@@ -77,13 +77,13 @@ def test_a_leader_whose_answers_are_late_is_believed_by_its_questions() -> None:
     role = follower()
     for _ in range(50):
         role.begin_round(BALLOT_ZERO, BEFORE_LOG, 0.0)
-        role.hearing.on_asked(role._peers[N2], LED, role.round)
+        role.failure_detector.on_asked(role._peers[N2], LED, role.round)
         role.judge(LED, is_leading=False)
         assert role.is_happy
     assert pass_rounds(role, 2)
     assert not pass_rounds(role, 2)
-    role.hearing.on_asked(role._peers[N3], LED, role.round)  # it only follows n2
-    assert not role.hearing.is_anybody_backed(LED, role.round)
+    role.failure_detector.on_asked(role._peers[N3], LED, role.round)  # it only follows n2
+    assert not role.failure_detector.has_supported_leader(LED, role.round)
 
 
 def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
@@ -91,17 +91,17 @@ def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     waited = []
     for _ in range(8):
-        waited.append(role.hearing.disks_patience)
+        waited.append(role.failure_detector.promise_backoff)
         role.on_abandoned()
     assert waited == [1, 2, 4, 8, 16, 16, 16, 16]
     role.on_quorum_promised()
-    assert role.hearing.disks_patience == 1
+    assert role.failure_detector.promise_backoff == 1
 
 
 def test_a_follower_says_whom_it_hears() -> None:
     """So a leader knows it whose own questions wait behind its values; of a silent one nothing is said."""
     role = follower()
-    role.hearing.on_arriving(N2)
+    role.failure_detector.on_arriving(N2)
     pass_rounds(role, 5)
     assert role._outbox.sends[-1].message.follows == LED  # type: ignore[union-attr]
     pass_rounds(role, 10)
@@ -113,11 +113,11 @@ def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     mine = ballot(4)
     role.begin_round(mine, BEFORE_LOG, 0.0)
-    role.hearing.on_asked(role._peers[N3], mine, role.round)
+    role.failure_detector.on_asked(role._peers[N3], mine, role.round)
     role.judge(mine, is_leading=True)
     assert role.is_happy
     role.begin_round(mine, BEFORE_LOG, 0.0)
-    role.hearing.on_asked(role._peers[N3], BALLOT_ZERO, role.round)
+    role.failure_detector.on_asked(role._peers[N3], BALLOT_ZERO, role.round)
     role.judge(mine, is_leading=True)
     assert not role.is_happy
 
@@ -125,7 +125,7 @@ def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
 def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
     """Else ``replog status`` would speak of a quorum or a link that is gone while a large command or a state is on its
     way: whoever asks is there, though this node's questions wait behind that."""
-    role, peers = hearing()
+    role, peers = failure_detector()
     peer = peers[N2]
     assert not peer.is_heard(since=0)
     role.on_asked(peer, BALLOT_ZERO, 5)
@@ -139,36 +139,36 @@ def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
 
 def test_a_candidate_waits_for_a_quorum_that_is_answering() -> None:
     """Promises bring values, which take their time; one of four is nothing to wait for."""
-    role, peers = hearing()
+    role, peers = failure_detector()
     mine = ballot(5)
     role.on_arriving(N2)
-    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_standing=True)
+    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True)
     peers[N3].promised = mine
-    assert role.is_awaited(mine, BEFORE_LOG, 1, is_standing=True)
+    assert role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True)
     peers[N2].close_link()
     peers[N4].promised = mine
-    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_standing=True)
+    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True)
 
 
 def test_a_candidate_waits_for_the_disks_of_those_that_answer() -> None:
     """Its own and theirs may take longer than an election; a new ballot would be one more write on each. Not for ever:
     others may reach voters that it does not."""
-    role, peers = hearing()
+    role, peers = failure_detector()
     mine = ballot(5)
     for node, promise, is_voting in [(N2, mine, True), (N3, ballot(4, 3), False), (N4, ballot(6, 4), True)]:
         peers[node].reply, peers[node].heard_round = answer(promise, is_voting=is_voting), 1
-    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_standing=True)
+    assert not role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True)
     peers[N3].reply = answer(ballot(4, 3))
     waited = 0
-    while role.is_awaited(mine, BEFORE_LOG, 1, is_standing=True):
+    while role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True):
         waited += 1
     assert waited == 2 * PaxosOptions().leader_patience_rounds
-    assert not role.is_awaited(mine, BEFORE_LOG, 3, is_standing=True)  # nobody has answered since
+    assert not role.is_awaited(mine, BEFORE_LOG, 3, is_candidate=True)  # nobody has answered since
 
 
 def test_what_was_sent_is_dropped_only_after_a_later_question_and_a_while() -> None:
     """A link keeps order: an answer shows that everything before its question came. The vote may wait for a disk."""
-    role, peers = hearing()
+    role, peers = failure_detector()
     peer = peers[N2]
     role.on_answered(peer, 7, 9)
     assert (peer.taken_before, peer.dropped_before) == (7, 0)
@@ -182,11 +182,11 @@ def test_what_was_sent_is_dropped_only_after_a_later_question_and_a_while() -> N
 
 def test_inside_a_long_message_silence_counts_for_a_quarter() -> None:
     """A link that is closed there has to begin the message anew."""
-    role, peers = hearing()
+    role, peers = failure_detector()
     role.on_arriving(N2)
     for _ in range(8):
         role.count_silence(QUARTERS)
     assert (peers[N2].silent_quarters, peers[N3].silent_quarters) == (8, 32)
-    role.on_word(peers[N2])
+    role.on_activity(peers[N2])
     role.count_silence(QUARTERS)
     assert peers[N2].silent_quarters == 4

@@ -8,23 +8,23 @@ from replog.paxos.leader.fitness import Fitness
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.pending_writes import PendingWrites
-from tests.unit.paxos.build import N1, ballot, record, standing
+from tests.unit.paxos.build import N1, ballot, local_state, record
 
 
 class Bench:
     """A node's fitness, with what it has applied and knows chosen."""
 
     def __init__(self) -> None:
-        self.turn, self.standing = Outbox(N1), standing()
+        self.turn, self.local_state = Outbox(N1), local_state()
         self.writes = PendingWrites(N1)
-        self.role = Fitness(PaxosOptions(apply_stall_rounds=3), self.turn, self.standing, self.writes)
+        self.role = Fitness(PaxosOptions(apply_stall_rounds=3), self.turn, self.local_state, self.writes)
 
     def apply(self, through: int) -> None:
-        self.role.on_applied(has_progressed=through != self.standing.applied_through)
-        self.standing.on_applied(Slot(through))
+        self.role.on_applied(has_progressed=through != self.local_state.applied_through)
+        self.local_state.on_applied(Slot(through))
 
     def end_rounds(self, count: int, *, chosen_through: int) -> None:
-        self.standing.on_chosen(Slot(chosen_through))
+        self.local_state.on_chosen(Slot(chosen_through))
         for _ in range(count):
             self.role.end_round()
 

@@ -235,7 +235,7 @@ def test_a_learner_that_needs_a_state_first_is_not_promoted() -> None:
     leader = trio.replicas[trio.leader()]
     reply = leader._peers[second].reply
     assert reply is not None
-    begins = leader._standing.compacted_through = reply.chosen_through
+    begins = leader._local_state.compacted_through = reply.chosen_through
     leader._peers[second].reply = msgspec.structs.replace(reply, applied_through=Slot(begins - 1))
     refusal = leader.change_members(THREE.voters)
     assert refusal is not None
@@ -262,7 +262,7 @@ def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
     first, _second = trio.others(leader.node)
     reply = leader._peers[first].reply
     assert reply is not None
-    leader._standing.on_chosen(Slot(leader.chosen_through + leader.options.accept_ahead_slots_max + 1))
+    leader._local_state.on_chosen(Slot(leader.chosen_through + leader.options.accept_ahead_slots_max + 1))
     leader._proposer.inflight.next_slot = Slot(leader.chosen_through + 1)
     refusal = leader.change_members((first, leader.node))
     assert refusal is not None

@@ -17,7 +17,7 @@ from replog.paxos.replication.proposer import Proposer
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
-from tests.unit.paxos.build import N1, N2, N3, N4, N5, checksum, recovered, standing
+from tests.unit.paxos.build import N1, N2, N3, N4, N5, checksum, local_state, recovered
 
 from .test_change import Among, led
 
@@ -35,15 +35,15 @@ def known(
         at = Slot(through)
         reply = HeartbeatReply(1, BALLOT_ZERO, False, True, True, at, at, at, Slot(0))
         peers[NodeId(int(name.removeprefix("n")))].hear(reply, 1, asked_at_s=0.0)
-    return standing(begun, node=node), peers
+    return local_state(begun, node=node), peers
 
 
-def asked(standing: LocalState, peers: Peers, *, barrier: int) -> Preflight:
+def asked(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
     """What a leader looks at whose barrier stands there."""
     options, outbox = PaxosOptions(), Outbox(N1)
-    proposer = Proposer(options, outbox, standing, peers, Batcher(options), checksum)
+    proposer = Proposer(options, outbox, local_state, peers, Batcher(options), checksum)
     proposer.barrier_slot = Slot(barrier)
-    return Preflight(options, standing, peers, proposer, None)  # type: ignore[arg-type]  # the election is not asked
+    return Preflight(options, local_state, peers, proposer, None)  # type: ignore[arg-type]  # the election is not asked
 
 
 def test_a_witness_keeps_what_a_state_lacks() -> None:
@@ -75,11 +75,11 @@ def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> Non
     """What was dropped before it joined it has to have passed; the leader's barrier stands above its joining."""
     begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=70)
     preflight = asked(begun, peers, barrier=85)
-    found = preflight._unkept(frozenset({N1, N2, N3}), LEARNING.described)
+    found = preflight._check_retention(frozenset({N1, N2, N3}), LEARNING.described)
     assert found is not None
     assert (found.code, found.may_pass, found.reason) == (NoChangeCode.BEHIND, True, "n3 has not caught up yet")
     begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=85)
-    assert asked(begun, peers, barrier=85)._unkept(frozenset({N1, N2, N3}), LEARNING.described) is None
+    assert asked(begun, peers, barrier=85)._check_retention(frozenset({N1, N2, N3}), LEARNING.described) is None
 
 
 def test_a_witness_goes_on_at_a_floor_that_all_states_have_passed() -> None:
@@ -108,12 +108,12 @@ def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
     begun, peers = known(N1, own=90, membership=learning, n2=40, n3=90, n4=90)
     preflight = asked(begun, peers, barrier=80)
     peers[N4].compacted_through = Slot(80)
-    found = preflight._unkept(frozenset({N1, N2, N4}), described)
+    found = preflight._check_retention(frozenset({N1, N2, N4}), described)
     assert found is not None
     assert (found.code, found.may_pass, "n2 lacks" in found.reason) == (NoChangeCode.BEHIND, True, True)
-    assert preflight._unkept(frozenset({N1, N2, N3}), described) is None, "it kept what n2 lacks"
+    assert preflight._check_retention(frozenset({N1, N2, N3}), described) is None, "it kept what n2 lacks"
     peers[N4].compacted_through = Slot(40)
-    assert preflight._unkept(frozenset({N1, N2, N4}), described) is None
+    assert preflight._check_retention(frozenset({N1, N2, N4}), described) is None
 
 
 # --- who may be one ---
@@ -184,7 +184,7 @@ def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
     trio.down.clear()
     trio.run(1.0)
     assert (leader.is_leading, leader.is_settled) == (True, True)
-    assert leader.floor_for(N4, Slot(0)) == leader.standing.chosen_through
+    assert leader.floor_for(N4, Slot(0)) == leader.local_state.chosen_through
 
 
 def test_who_may_be_wiped_may_be_wiped_under_the_next_leader() -> None:

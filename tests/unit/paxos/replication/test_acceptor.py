@@ -15,11 +15,11 @@ from tests.unit.paxos.build import (
     accept,
     acceptor,
     ballot,
+    local_state,
     record,
     recovered,
     sent,
     sent_after_write,
-    standing,
 )
 
 
@@ -84,7 +84,7 @@ def test_a_repeated_accept_is_answered_again_and_written_once(turn: Outbox) -> N
 def test_a_slot_of_a_state_that_is_being_installed_is_left_alone(turn: Outbox) -> None:
     """P7: it is chosen, and what an old ballot has there would be written below the floor; nor is it answered (P1)."""
     role = acceptor(turn, recovered(promise=ballot(1, 2)))
-    role._standing.on_installing(Slot(9))
+    role._local_state.on_installing(Slot(9))
     for slot in (9, 10):
         role.on_accept(N2, accept(slot, ballot(1, 2)))
     role.send_acks()
@@ -150,7 +150,7 @@ def test_an_abstaining_acceptor_is_silent(turn: Outbox, reason: str) -> None:
     role.on_confirm(N2, Confirm(ballot(1, 2), 1))
     role.send_acks()
     assert (sent(turn), sent_after_write(turn), turn.needs_write()) == ([], [], False)
-    assert standing(start).abstain_reason == reason
+    assert local_state(start).abstain_reason == reason
 
 
 def test_confirmed_means_nothing_higher_was_promised(turn: Outbox) -> None:

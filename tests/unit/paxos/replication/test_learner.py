@@ -12,7 +12,7 @@ from replog.paxos.recovered_state import Recovered
 from replog.paxos.replication.learner import Learner
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
-from tests.unit.paxos.build import N1, N2, ballot, checksum, record, recovered, sent, standing
+from tests.unit.paxos.build import N1, N2, ballot, checksum, local_state, record, recovered, sent
 
 
 class Learning:
@@ -21,18 +21,18 @@ class Learning:
     def __init__(self, start: Recovered | None = None, options: PaxosOptions | None = None) -> None:
         start, options = start or recovered(), options or PaxosOptions()
         self.turn = Outbox(N1)
-        self.standing, self.peers = standing(start), Peers(N1, start.membership)
-        self.learner = Learner(options, start, self.turn, self.standing, checksum)
-        self.catch_up = CatchUp(options, self.turn, self.standing, self.peers, checksum, random.Random(1))
+        self.local_state, self.peers = local_state(start), Peers(N1, start.membership)
+        self.learner = Learner(options, start, self.turn, self.local_state, checksum)
+        self.catch_up = CatchUp(options, self.turn, self.local_state, self.peers, checksum, random.Random(1))
 
     def advance(self) -> list[int]:
         """Everything released so far."""
-        self.standing.on_chosen(self.learner.advance())
+        self.local_state.on_chosen(self.learner.advance())
         return [record.slot for record in self.turn.release]
 
     def learn(self, sender: NodeId, *records: AcceptedSlot, chosen_through: int) -> None:
         message = Learn(Slot(chosen_through), records)
-        self.standing.on_taught(self.learner.on_learn(message))
+        self.local_state.on_received(self.learner.on_learn(message))
         self.catch_up.on_learn(self.peers[sender], message)
 
     def say(self, peer: NodeId, chosen_through: int, compacted_through: int) -> None:
@@ -54,7 +54,7 @@ class Learning:
         return [(one.snapshot, one.position) for one in self.turn.chunks_received]
 
     def install(self, slot: int) -> None:
-        self.standing.on_installed(Slot(slot))
+        self.local_state.on_installed(Slot(slot))
         self.learner.on_installed()
         self.catch_up.end_transfer()
 
@@ -86,7 +86,7 @@ def test_nothing_is_released_before_it_is_durable_here() -> None:
     assert role.advance() == []
     role.learner.on_durable([record(1, ballot(1))])
     assert role.advance() == [1, 2]
-    assert (role.standing.chosen_through, role.turn.chosen_through) == (2, 2)
+    assert (role.local_state.chosen_through, role.turn.chosen_through) == (2, 2)
 
 
 def test_taught_values_are_taken_in_order_only() -> None:

@@ -28,8 +28,8 @@ class Bench:
         self.now_s = 100.0
         self.offsets = dict.fromkeys(membership.members, 0) | (offsets or {})
         self.turn = Outbox(N1)
-        self.standing, self.peers = members(membership)
-        self.role = LogTime(PaxosOptions(), self.turn, self.standing, self.peers, self.now_s, self.wall_ms(N1))
+        self.local_state, self.peers = members(membership)
+        self.role = LogTime(PaxosOptions(), self.turn, self.local_state, self.peers, self.now_s, self.wall_ms(N1))
         self.hear(*self.offsets)
 
     def true_ms(self) -> int:
@@ -184,7 +184,7 @@ def test_who_is_left_as_the_only_voter_goes_on_from_the_quorums_clock(wrong_ms: 
     bench = Bench(offsets={N1: wrong_ms})
     bench.offsets[N1] = 0
     bench.pass_time(1)
-    bench.standing.on_membership(Membership(2, (N1,)), Slot(1))
+    bench.local_state.on_membership(Membership(2, (N1,)), Slot(1))
     bench.pass_time(1)
     assert bench.ahead_ms() == 0
 

@@ -11,16 +11,16 @@ import pytest
 import replog.paxos
 from replog.paxos.ballot import Slot
 from replog.paxos.membership import Member, Membership
-from tests.unit.paxos.build import N1, N2, N3, N4, THREE, recovered, standing
+from tests.unit.paxos.build import N1, N2, N3, N4, THREE, local_state, recovered
 
 WRITERS = {"replica.py", "local_state.py"}
 CORE = Path(replog.paxos.__file__).parent
 
 
-@pytest.mark.parametrize("name", ["chosen_through", "compacted_through", "taught_through", "applied_through"])
+@pytest.mark.parametrize("name", ["chosen_through", "compacted_through", "received_through", "applied_through"])
 def test_no_position_is_set_back(name: str) -> None:
     """P7: a slot that is known chosen is never open again."""
-    own = standing(recovered(chosen_through=9, compacted_through=4))
+    own = local_state(recovered(chosen_through=9, compacted_through=4))
     own.on_applied(Slot(9))
     with pytest.raises(AssertionError, match=name):
         setattr(own, name, Slot(3))
@@ -28,17 +28,17 @@ def test_no_position_is_set_back(name: str) -> None:
 
 def test_what_is_chosen_is_taught() -> None:
     """P8: nobody has to ask for what is known chosen, however it came to be known."""
-    own = standing()
+    own = local_state()
     own.on_chosen(Slot(3))
-    own.on_taught(Slot(5))
+    own.on_received(Slot(5))
     own.on_installed(Slot(4))
-    assert (own.chosen_through, own.taught_through, own.compacted_through, own.applied_through) == (4, 5, 4, 4)
+    assert (own.chosen_through, own.received_through, own.compacted_through, own.applied_through) == (4, 5, 4, 4)
     own.check_invariants()
 
 
 def test_a_node_votes_as_long_as_it_is_a_voter_that_can_trust_its_memory() -> None:
     """P9: a membership makes a voter of a node, but not of one that abstains."""
-    own, damaged = standing(), standing(recovered(damaged_reason="the promise record is damaged"))
+    own, damaged = local_state(), local_state(recovered(damaged_reason="the promise record is damaged"))
     assert (own.is_voting, damaged.is_voting) == (True, False)
     own.on_membership(Membership(2, (N2, N3), (N1,)), Slot(1))
     assert not own.is_voting
@@ -50,13 +50,13 @@ def test_a_node_votes_as_long_as_it_is_a_voter_that_can_trust_its_memory() -> No
 @pytest.mark.parametrize("slot", [3, 12])
 def test_only_slots_that_are_here_can_be_damaged(slot: int) -> None:
     """Compacted and unknown slots are not marked for repair."""
-    own = standing(recovered(chosen_through=9, compacted_through=5))
+    own = local_state(recovered(chosen_through=9, compacted_through=5))
     own.on_damaged(Slot(slot))
     assert own.damaged == set()
 
 
 def _writes(tree: ast.Module) -> list[str]:
-    """Assignments to a field of somebody's standing, and calls of its doors."""
+    """Assignments to a field of a ``LocalState``, and calls of its ``on_...`` methods."""
     found = []
     for node in ast.walk(tree):
         targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
@@ -64,7 +64,7 @@ def _writes(tree: ast.Module) -> list[str]:
         for one in [*targets, *called]:
             if (
                 isinstance(one, ast.Attribute)
-                and ast.unparse(one.value).removeprefix("self.").lstrip("_") == "standing"
+                and ast.unparse(one.value).removeprefix("self.").lstrip("_") == "local_state"
             ):
                 is_door = one.attr.startswith("on_")
                 found += [ast.unparse(one)] if is_door or not called else []
@@ -82,9 +82,9 @@ def test_a_directory_that_the_members_do_not_know_has_no_vote() -> None:
     known = Membership(2, THREE.voters, (), N4, (Member(N1, "a:1", b"first"),))
     for incarnation, is_voting in ((b"first", True), (b"second", False), (b"", True)):
         start = msgspec.structs.replace(recovered(membership=known), incarnation=incarnation)
-        assert (own := standing(start)).is_voting == is_voting
+        assert (own := local_state(start)).is_voting == is_voting
         assert bool(own.abstain_reason) != is_voting
-    own = standing(msgspec.structs.replace(recovered(), incarnation=b"second"))
+    own = local_state(msgspec.structs.replace(recovered(), incarnation=b"second"))
     assert own.is_voting
     own.on_membership(known, Slot(1))
     assert (own.is_voting, "another directory" in own.abstain_reason) == (False, True)

@@ -428,5 +428,5 @@ def _half_applied(applied_through: int, failure: BaseException) -> StorageError:
 
 def _sentences(found: object) -> list[str]:
     if isinstance(found, str) or not isinstance(found, Iterable):
-        raise TypeError(f"violations of a state machine gives sentences, not a {type(found).__name__}")
+        raise TypeError(f"StateMachine.violations must return an iterable of strings, not a {type(found).__name__}")
     return list(found)

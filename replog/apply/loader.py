@@ -30,8 +30,8 @@ def load_state_machine(text: str) -> StateMachine:
     if found is None:
         raise ConfigError(f"state machine {text} can't be loaded: {module.__file__} has no {class_name}.")
     if not isinstance(found, type) or not issubclass(found, StateMachine):
-        raise ConfigError(f"state machine {text}: {class_name} is no class derived from replog.StateMachine.")
-    return users_own(f"state machine {text} can't be made without arguments", found)
+        raise ConfigError(f"state machine {text}: {class_name} is not a subclass of replog.StateMachine.")
+    return users_own(f"state machine {text} can't be instantiated without arguments", found)
 
 
 def users_own(what: str, run: Callable[[], _T]) -> _T:

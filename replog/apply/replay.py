@@ -157,9 +157,9 @@ def replay(
 def _compare(slot: Slot, own: str, theirs: str) -> None:
     if own != theirs:
         raise Refused(
-            f"behind slot {slot:,} this is another state than the replicas had. Either this state machine is not the "
-            "one that they ran, or another version of it: name that one (--state-machine, or --config). Or the archive "
-            "holds the logs of two clusters, one begun anew under the other's name: name a backup made after that."
+            f"after slot {slot:,} the replayed state differs from the replicas' state. If they ran a different state "
+            "machine or version, name that one (--state-machine or --config). If the cluster was recreated under the "
+            "same name, the archive holds the logs of both: use a backup made after it was recreated."
         )
 
 

@@ -40,19 +40,20 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
         if self.founders and theirs.founders and self.founders != theirs.founders:
             return (
                 f"{node_name(peer)} was founded {_with(peer, theirs.founders)}, and {node_name(node)} "
-                f"{_with(node, self.founders)}: a cluster is founded once, and grows by `replog join`. {_LOOK_FIRST}"
+                f"{_with(node, self.founders)}: initialise a cluster once, "
+                f"and add nodes with `replog join`. {_LOOK_FIRST}"
             )
         if self.genesis and theirs.genesis and self.genesis != theirs.genesis:
             return (
-                f"{node_name(peer)} and {node_name(node)} have logs that did not begin with the same command: they are "
-                f"of two clusters with the same name, one begun anew. {_LOOK_FIRST}"
+                f"{node_name(peer)} and {node_name(node)} have logs that did not begin with the same command: they "
+                f"belong to two clusters with the same name, one of which was recreated. {_LOOK_FIRST}"
             )
         return ""
 
 
 _LOOK_FIRST: Final = (
-    "Wipe nothing before you know which of them has your data: `replog inspect DIR` says on each machine what its log "
-    "and its state hold. Keep the other directory, and let its machine join with a new one (`replog join`)"
+    "Delete nothing until you know which node has your data: run `replog inspect DIR` on each machine to see its log "
+    "and state. Keep the other node's directory, and join its machine again with a new one (`replog join`)"
 )
 
 

@@ -340,11 +340,11 @@ def test_a_number_beyond_all_numbers_is_refused(file: Path, key: str) -> None:
         ("tests.unit.test_config", "is not module:Class"),
         ("no_such_module:Shop", "No module named 'no_such_module'; is its package installed"),
         (f"{__name__}:Missing", "has no Missing"),
-        (f"{__name__}:TOP", "TOP is no class derived from replog.StateMachine"),
-        ("pathlib:Path", "Path is no class derived from replog.StateMachine"),
-        (f"{__name__}:Demanding", "can't be made without arguments"),
+        (f"{__name__}:TOP", "TOP is not a subclass of replog.StateMachine"),
+        ("pathlib:Path", "Path is not a subclass of replog.StateMachine"),
+        (f"{__name__}:Demanding", "can't be instantiated without arguments"),
         (Demanding, "Demanding'> is not module:Class"),
-        (f"{__name__}:StateMachine", "can't be made without arguments"),
+        (f"{__name__}:StateMachine", "can't be instantiated without arguments"),
     ],
 )
 def test_what_is_no_state_machine_is_refused_by_name(name: str, reason: str) -> None:

@@ -76,11 +76,11 @@ class Preflight:
             reason = f"{_names(used)} can't be used again: ids from {node_name(current.unused_from)} on are free"
             return NoChange(Code.ID_USED, reason)
         if max(voters | learners) >= current.unused_from + NODES_AHEAD_MAX:
-            reason = f"the next node is {node_name(current.unused_from)}: names are given in turn, and each once"
+            reason = f"node ids must be assigned in sequence; the next unused id is {node_name(current.unused_from)}"
             return NoChange(Code.ID_USED, reason)
         strangers = voters.difference(current.members)
         if strangers:
-            return NoChange(Code.NO_LEARNER, f"{_names(strangers)} has to be a learner first")
+            return NoChange(Code.NO_LEARNER, f"{_names(strangers)} must join as a learner first")
         return None
 
     def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
@@ -89,11 +89,11 @@ class Preflight:
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
         if turned:
-            return NoChange(Code.KEEPS_STATE, f"{_names(turned)} keeps a state, and a witness joins as one")
+            return NoChange(Code.KEEPS_STATE, f"{_names(turned)} is a full replica and cannot become a witness")
         voting = voters & witnesses
         if voting and len(voting) >= len(voters - witnesses):
             reason = f"of {len(voters)} voters {len(voting)} would be witnesses ({_names(voting)})"
-            return NoChange(Code.FEW_STATES, f"{reason}; more than half have to keep the state")
+            return NoChange(Code.FEW_STATES, f"{reason}; more than half must be full replicas")
         return None
 
     def _check_member_info(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
@@ -109,9 +109,9 @@ class Preflight:
                 return NoChange(Code.ADDRESS_TAKEN, f"{member.address} would be the address of two members")
             known = current.described_as(member.node).incarnation
             if known and member.incarnation != known:
-                return NoChange(Code.OTHER_INCARNATION, f"{node_name(member.node)} is known by another directory")
+                return NoChange(Code.OTHER_INCARNATION, f"{node_name(member.node)} already has another data directory")
             if member.incarnation != known and (member.node in voters or current.is_voter(member.node)):
-                reason = f"{node_name(member.node)} votes with the directory that was met first, and no other is named"
+                reason = f"{node_name(member.node)} is or would be a voter, so its incarnation cannot be set"
                 return NoChange(Code.OTHER_INCARNATION, reason)
         return None
 
@@ -125,9 +125,9 @@ class Preflight:
         current = self._local_state.membership
         asked = (voters, learners, described)
         if asked == (frozenset(current.voters), frozenset(current.learners), current.described):
-            return NoChange(Code.NOTHING_TO_DO, "these are the members already")
+            return NoChange(Code.NOTHING_TO_DO, "the cluster already has this membership")
         if not self._proposer.can_change_members:
-            reason = "another change is open, or the leader has only begun"
+            reason = "another membership change is in progress, or the leader was only just elected"
             return NoChange(Code.CHANGE_OPEN, reason, may_pass=True)
         return None
 
@@ -136,7 +136,7 @@ class Preflight:
         newcomers = voters.difference(self._local_state.membership.voters)
         abstaining = [one for one in newcomers if self._abstains(one)]
         if abstaining:
-            reason = f"{_names(abstaining)} abstains, since it can't trust its memory"
+            reason = f"{_names(abstaining)} abstains from voting, because it may have lost data"
             return NoChange(Code.ABSTAINING, reason)
         late = [voter for voter in voters if not self._is_promotable(voter)]
         if late:
@@ -144,7 +144,7 @@ class Preflight:
         reached = [voter for voter in voters if voter == self._local_state.node or self._is_fit(voter)]
         quorum_count = len(voters) // 2 + 1
         if len(reached) < quorum_count:
-            reason = f"of the new voters {len(reached)} are reached and able, and {quorum_count} make a quorum"
+            reason = f"only {len(reached)} of the new voters can vote now, and a quorum needs {quorum_count}"
             return NoChange(Code.NO_QUORUM, reason, may_pass=True)
         return None
 
@@ -166,7 +166,7 @@ class Preflight:
             states = voters - witnesses if witness not in before else voters.difference(witnesses, before)
             late = [one for one in states if one != self._local_state.node and self._peers[one].held_through < begins]
             if late:
-                reason = f"{_names(late)} lacks slots that {node_name(witness)}, a witness, does not have either"
+                reason = f"{_names(late)} is missing slots that witness {node_name(witness)} does not have either"
                 return NoChange(Code.BEHIND, f"{reason}; bring it back or replace it first", may_pass=True)
         return None
 

@@ -114,7 +114,7 @@ async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> No
         await cluster.wait_ended(dead)  # until then the leader has heard nothing of it, and would go by what it knew
         for words in (("--dry-run",), ("--timeout", "3")):
             done = await operator("member", "remove", other, *words)
-            assert (done.code, "1 are reached and able, and 2 make a quorum" in done.err) == (4, True), done
+            assert (done.code, "1 of the new voters can vote now, and a quorum needs 2" in done.err) == (4, True), done
         assert (await operator.fields("member", "remove", dead))["voters"] == sorted([leader, other])
         status = (await operator("status", "--json")).fields
         assert (status["verdict"], status["membership"]["may_wipe_removed"]) == ("healthy", True)

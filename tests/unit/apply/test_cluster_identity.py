@@ -148,5 +148,5 @@ def test_nobody_is_told_to_give_up_what_he_did_not_look_at() -> None:
     own = Lineage.of(FIRST, FOUNDERS)
     for other in (Lineage(genesis_of(LOG[3])), Lineage(founders=(NodeId(2),))):
         refusal = own.refusal_of(NodeId(1), NodeId(2), other)
-        assert "Wipe nothing before" in refusal
+        assert "Delete nothing until" in refusal
         assert "`replog inspect DIR`" in refusal

@@ -43,11 +43,11 @@ def written(folder: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch)
         ("is_no_python", "\ndef broken(:", r"can't be loaded: .* \(.*is_no_python.py, line 2\)"),
         ("lacks_a_package", "import surely_not_here", "No module named 'surely_not_here'; is its package installed"),
         ("lacks_the_class", "", r"lacks_the_class.py has no Machine"),
-        ("has_a_function", "def Machine(): ...", "Machine is no class derived from replog.StateMachine"),
+        ("has_a_function", "def Machine(): ...", "Machine is not a subclass of replog.StateMachine"),
         (
             "wants_arguments",
             BODY.format(arguments=", size", begin="pass"),
-            "can't be made without arguments: TypeError",
+            "can't be instantiated without arguments: TypeError",
         ),
         ("raises_when_made", BODY.format(arguments="", begin="{}['x']"), r"KeyError: 'x' \(.*line 6\)"),
     ],
@@ -82,5 +82,5 @@ def test_violations_that_are_no_sentences_are_the_authors_mistake(found: object)
     """A text would be taken for a violation a letter."""
     machine = Machine(lambda _state, _command: b"")
     machine.violations = lambda _view: found
-    with pytest.raises(TypeError, match="gives sentences"):
+    with pytest.raises(TypeError, match="iterable of strings"):
         Applier(machine, MemoryStateStore()).violations()

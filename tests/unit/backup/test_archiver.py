@@ -94,7 +94,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
         restored("later", slot=Slot(10**6))
     with pytest.raises(Refused, match="take an older one"):
         restored("earlier", slot=Slot(2))
-    with pytest.raises(Refused, match="another state than the replicas had"):
+    with pytest.raises(Refused, match="the replayed state differs from the replicas' state"):
         restored("other", machine=Generous)
     assert not any((tmp_path / "other").iterdir())
 

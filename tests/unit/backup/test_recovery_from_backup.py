@@ -61,7 +61,7 @@ def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Pat
     write_archive(quick_path / "log", life.log, {Slot(8): life.applier.digest.hex()})
     life.store.close()
     given = {"sessions": SessionOptions(), "archive": quick_path / "log"}
-    with pytest.raises(Refused, match="behind slot 8 this is another state than the replicas had"):
+    with pytest.raises(Refused, match="after slot 8 the replayed state differs from the replicas' state"):
         recover(plan, quick_path / "new", make_machine=Older, **given)
     _, _, replayed = recover(plan, quick_path / "new", make_machine=Ledger, **given)
     assert (replayed.compared_through, replayed.is_doubtful) == (8, False)

@@ -89,7 +89,7 @@ def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said
     ("parts", "said"),
     [
         ({"apply": "return None"}, "apply returns a NoneType, not bytes"),
-        ({"violations": "return 'one sentence'"}, "gives sentences, not a str"),
+        ({"violations": "return 'one sentence'"}, "iterable of strings, not a str"),
         ({"apply": "state.put(b'k', str(datetime.date.today()).encode()); return b''"}, "the calendar"),
         ({"apply": "return str({'a', 'b', 'c', 'd', 'e', 'f'}).encode()"}, "iterate over a set"),
     ],

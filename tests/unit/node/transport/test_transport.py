@@ -336,7 +336,7 @@ def hello_of(member: Member, **changes: object) -> Hello:
         ({"terms": (*TERMS[:2], ("Python", "cpython-399"), *TERMS[3:])}, "here, cpython-399 there"),
         ({"terms": ()}, f"the replicated machine's version: {APPLY_VERSION} here, unknown there"),
         ({"terms": (*TERMS, ("something new", "1"))}, "something new: unknown here, 1 there"),
-        ({"lineage": Lineage(founders=(NodeId(2),))}, "n2 was founded alone, and n1 with n1, n2, n3: a cluster"),
+        ({"lineage": Lineage(founders=(NodeId(2),))}, "n2 was founded alone, and n1 with n1, n2, n3: initialise"),
     ],
 )
 async def test_a_stranger_is_refused_with_the_reason(tmp_path: Path, changes: dict[str, object], reason: str) -> None:

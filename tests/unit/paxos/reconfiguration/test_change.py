@@ -175,10 +175,10 @@ def test_each_refusal_has_its_sentence() -> None:
     assert "has version 1, not 2" in reason(voters, if_version=2)
     assert "at least one voter" in reason(())
     assert "both a voter and a learner" in reason(voters, (N3,))
-    assert "has to be a learner first" in reason((*voters, N4))
+    assert "must join as a learner first" in reason((*voters, N4))
     assert "already" in reason(voters)
     assert leader.change_members(voters, (N5,)) is None
-    assert "another change is open" in reason(voters[:2])
+    assert "another membership change is in progress" in reason(voters[:2])
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     assert (leader.membership.version, leader.membership.next_node) == (2, 6)
@@ -202,8 +202,8 @@ def test_a_change_tells_where_members_are_and_which_directory_counts() -> None:
 
     assert "already" in reason()
     assert "a:1 would be the address of two members" in reason(Member(N3, "a:1"))
-    assert "n4 is known by another directory" in reason(Member(N4, "", b"second"))
-    assert "n2 votes with the directory that was met first" in reason(Member(N2, "", b"mistaken"))
+    assert "n4 already has another data directory" in reason(Member(N4, "", b"second"))
+    assert "n2 is or would be a voter, so its incarnation cannot be set" in reason(Member(N2, "", b"mistaken"))
     assert leader.change_members(THREE.voters, (N4,), None, [Member(N4, "c:3")]) is None
     trio.run(1.0)
     assert trio.replicas[trio.leader()].membership.described_as(N4) == Member(N4, "c:3", b"first")

@@ -1,9 +1,9 @@
-"""A replicated counter, embedded: the replicas run inside the program that uses them.
+"""A replicated counter with embedded replicas, which run inside the program that uses them.
 
     python examples/counter.py
 
-Three replicas share one event loop here, which is short to show; three programs on three machines, each with one
-``open_replica``, are the same code. One of them is closed on the way and comes back on its own directory.
+For brevity, three replicas share one event loop. Three programs on three machines, each with one ``open_replica``
+call, would use the same code. The example closes one replica and later reopens it from its data directory.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import replog
 
 
 class Counter(replog.StateMachine):
-    """A command is a number to add; the reply is the total after it."""
+    """A counter state machine. Each command is a number to add, and the reply is the new total."""
 
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
         total = int(state.get(b"total", b"0")) + int(command.payload)
@@ -34,12 +34,13 @@ class Counter(replog.StateMachine):
 
 
 async def main() -> None:
-    # The library logs with structlog and leaves it to the program what is shown, and where.
+    # replog logs through structlog. The application chooses the log level and destination.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         members = {node: f"127.0.0.1:{free_port()}" for node in ("n1", "n2", "n3")}
         configs = [
-            replog.ReplicaConfig(data_dir=formatted(Path(folder), node, members), members=members) for node in members
+            replog.ReplicaConfig(data_dir=formatted(Path(directory), node, members), members=members)
+            for node in members
         ]
         await count(*configs)
 
@@ -57,11 +58,11 @@ async def count(*configs: replog.ReplicaConfig) -> None:
         print(f"100 makes {receipt.reply.decode()}")
 
         async with replog.open_replica(third, Counter()) as three:
-            while three.status().applied_through < receipt.slot:  # noqa: ASYNC110 - it learns what it missed
+            while three.status().applied_through < receipt.slot:  # noqa: ASYNC110 - wait for it to catch up
                 await trio.sleep(0.01)
-            own = await three.query(b"", consistency="stale")  # what this very replica has applied
+            own = await three.query(b"", consistency="stale")  # reads this replica's local state
             print(f"n3 is back and shows {own.decode()}")
-            total = await three.query(b"")  # linearizable: everything acknowledged to anybody before
+            total = await three.query(b"")  # linearizable: includes every write acknowledged so far
             print(f"the counter is at {total.decode()}")
             async with aclosing(three.follow(from_slot=1)) as log:
                 async for entry in log:
@@ -70,10 +71,10 @@ async def count(*configs: replog.ReplicaConfig) -> None:
             print(f"the log can be read from slot 1 to {entry.slot}")
 
 
-def formatted(folder: Path, node: str, members: Mapping[str, str]) -> Path:
-    """A data directory, formatted once in a node's life."""
-    replog.format_directory(folder / node, node=node, members=members, cluster="counters")
-    return folder / node
+def formatted(directory: Path, node: str, members: Mapping[str, str]) -> Path:
+    """Format a node's data directory and return its path. Do this only once per node."""
+    replog.format_directory(directory / node, node=node, members=members, cluster="counters")
+    return directory / node
 
 
 def free_port() -> int:

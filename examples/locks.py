@@ -1,10 +1,11 @@
-"""A lock service with fencing numbers: a state machine, a typed client, and what the numbers are for.
+"""A lock service with fencing tokens: a state machine, a typed client and a protected resource.
 
     python examples/locks.py
 
-A lock is a lease: its owner may be paused for longer than that and not know it, so that for a moment two programs
-believe they own it. Every grant therefore carries a number above all earlier ones of that lock. Whoever is written to
-remembers the highest number seen and refuses lower ones. Time is log time, the same on every replica.
+A lock is a lease. Its owner may be paused until after the lease expires, so two programs can both believe that they
+hold the lock. Each grant therefore carries a fencing token that is higher than all earlier ones for that lock. The
+protected resource remembers the highest token it has seen and rejects lower ones. Leases use log time, which is the
+same on every replica.
 """
 
 from __future__ import annotations
@@ -28,20 +29,20 @@ class Release(msgspec.Struct, tag=True):
 
 
 class Granted(msgspec.Struct, tag=True):
-    """The lock is the asker's; ``fence`` is above that of every earlier grant of this lock."""
+    """The lock was granted. ``fence`` is higher than the fencing token of every earlier grant of this lock."""
 
     fence: int
 
 
 class Busy(msgspec.Struct, tag=True):
-    """Somebody else has it, for ``left_ms`` more unless it is released."""
+    """Another owner holds the lock for ``left_ms`` more milliseconds, unless it releases the lock earlier."""
 
     owner: str
     left_ms: int
 
 
 class Released(msgspec.Struct, tag=True):
-    """The lock is free; it may have been already."""
+    """The caller no longer holds the lock. Releasing a lock that the caller does not hold also returns this."""
 
 
 class _Lock(msgspec.Struct):
@@ -58,10 +59,10 @@ _encode = msgspec.msgpack.encode
 
 
 class Locks(replog.StateMachine):
-    """One record a lock. A free lock keeps its record, because its number must never be given again."""
+    """A state machine with one record per lock. Released locks keep their record, so tokens are never reused."""
 
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
-        request = _commands.decode(command.payload)  # what is no command raises: an error reply, nothing done
+        request = _commands.decode(command.payload)  # an invalid payload raises: the client gets an error
         key = request.lock.encode()
         found = state.get(key)
         lock = _locks.decode(found) if found is not None else _Lock()
@@ -75,13 +76,13 @@ class Locks(replog.StateMachine):
         return _encode(Granted(lock.fence + 1))
 
     def query(self, view: replog.StateView, request: bytes) -> bytes:
-        """The last owner of a lock, empty if it was released."""
+        """Return the most recent owner of a lock, or empty bytes if the lock was released."""
         found = view.get(request)
         return _locks.decode(found).owner.encode() if found is not None else b""
 
 
 class LockClient:
-    """The service as typed methods over a client of the log."""
+    """A typed client for the lock service, built on ``replog.Client``."""
 
     def __init__(self, log: replog.Client) -> None:
         self._log = log
@@ -92,7 +93,7 @@ class LockClient:
         return outcome
 
     async def acquire(self, lock: str, owner: str, lease_ms: int) -> int:
-        """Wait for the lock; returns the fencing number."""
+        """Wait until the lock is granted and return its fencing token."""
         while True:
             outcome = await self.try_acquire(lock, owner, lease_ms)
             if isinstance(outcome, Granted):
@@ -110,7 +111,7 @@ class LockClient:
 
 
 class Ledger:
-    """What the lock protects, with the one rule that makes it safe."""
+    """The resource that the lock protects. It rejects writes with an outdated fencing token."""
 
     def __init__(self) -> None:
         self._highest_fence = 0
@@ -137,7 +138,7 @@ async def main() -> None:
         cluster.kill(await cluster.leader())
         print(f"the leader was killed; the lock is still {await locks.owner('ledger')}'s")
 
-        bobs = await locks.acquire("ledger", "bob", lease_ms=60_000)  # ann is paused, and her lease passes
+        bobs = await locks.acquire("ledger", "bob", lease_ms=60_000)  # ann is paused and her lease expires
         print(f"bob has the lock with fence {bobs}: written {ledger.write('bob was here', bobs)}")
         print(f"ann wakes up and believes the lock is hers: written {ledger.write('ann again', anns)}")
 

@@ -1,10 +1,10 @@
-"""A web service on asyncio over the replicated shop: handlers as in FastAPI, served by the standard library.
+"""An asyncio web service for the replicated shop, with FastAPI-style handlers on a standard-library server.
 
     python examples/orders_api.py
 
-starts three replicas, the service, and sends it a few requests. The handlers are what matters: the caller chooses an
-order's id, so a PUT may be repeated after any failure; a refusal of the shop is a 409 with its reason; and the log's
-errors say which status is honest: 503 was not done, 504 may have been.
+The example starts three replicas and the service, then sends a few requests. The caller chooses each order's ID, so a
+PUT is safe to retry after any failure. A refusal by the shop becomes a 409 with the reason. replog's errors map to 503
+(the command was not applied) or 504 (it may have been applied).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Response = tuple[int, dict[str, Any]]
 
 
 class OrdersApi:
-    """One method a route. A program has one client, and all its requests share that one's session and connection."""
+    """The HTTP handlers, one method per route. All requests share one client, with one session and connection."""
 
     def __init__(self, shop: ShopClient) -> None:
         self._shop = shop
@@ -46,7 +46,7 @@ class OrdersApi:
 
 
 async def answer(handler: Callable[[], Awaitable[Response]]) -> Response:
-    """What a middleware does once for all routes: the log's errors as statuses."""
+    """Run a handler and map exceptions to HTTP status codes, as a middleware would."""
     try:
         return await handler()
     except (replog.Unavailable, replog.Overloaded) as error:
@@ -58,7 +58,7 @@ async def answer(handler: Callable[[], Awaitable[Response]]) -> Response:
 
 
 async def serve(api: OrdersApi) -> asyncio.Server:
-    """Just enough HTTP for the demonstration: one request a connection, to ``/orders/ID``."""
+    """Start a minimal HTTP server that handles one request to ``/orders/ID`` per connection."""
     routes = {"PUT": api.put_order, "GET": api.get_order}
 
     async def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -91,12 +91,12 @@ async def main(endpoints: tuple[str, ...]) -> None:
 
 
 def send_requests(port: int) -> None:
-    """A browser, in short."""
+    """Send a few example requests and print the responses."""
     order = {"customer": "c-1", "lines": {"tea-250": 2}}
     too_much = {"customer": "c-1", "lines": {"tea-250": 1_000}}
     requests: list[tuple[str, str, dict[str, Any] | None]] = [
         ("PUT", "/orders/o-1", order),
-        ("PUT", "/orders/o-1", order),  # the same again: the same answer, and still one order
+        ("PUT", "/orders/o-1", order),  # a retry returns the same response and creates no second order
         ("PUT", "/orders/o-2", too_much),
         ("GET", "/orders/o-1", None),
         ("GET", "/orders/o-2", None),
@@ -112,7 +112,7 @@ def send_requests(port: int) -> None:
 
 if __name__ == "__main__":
     with (
-        start_blocking_portal("trio") as portal,  # the replicas are processes; who starts them runs on trio
+        start_blocking_portal("trio") as portal,  # local_cluster needs trio to start the replica processes
         portal.wrap_async_context_manager(replog.local_cluster(state_machine="shop_sm:Shop")) as cluster,
     ):
         asyncio.run(main(cluster.endpoints))

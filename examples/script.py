@@ -1,8 +1,8 @@
-"""A plain script, without async: the blocking client, shared by a few threads.
+"""A synchronous script that shares one blocking client between several threads.
 
     python examples/script.py
 
-starts a cluster that runs the counter of ``counter.py`` and counts; with endpoints of a running one it uses that:
+This starts a cluster with the counter from ``counter.py``. To use a running cluster instead, pass its endpoints:
 
     python examples/script.py 127.0.0.1:7101 127.0.0.1:7102 127.0.0.1:7103
 """
@@ -26,7 +26,7 @@ def main(endpoints: Sequence[str]) -> None:
         receipt = log.submit(b"5", timeout=5.0)
         print(f"5 more is {int(receipt.reply) - before} more")
 
-        with ThreadPoolExecutor(8) as threads:  # a web framework with a thread a request looks like this
+        with ThreadPoolExecutor(8) as threads:  # like a web framework with one thread per request
             replies = [int(receipt.reply) for receipt in threads.map(log.submit, [b"1"] * 100)]
         print(f"100 calls from 8 threads gave {len(set(replies))} different totals")
 
@@ -42,7 +42,7 @@ def main(endpoints: Sequence[str]) -> None:
 
 @contextmanager
 def endpoints_of(words: Sequence[str]) -> Iterator[Sequence[str]]:
-    """Those given, or those of a cluster that lives as long as the block."""
+    """Yield the given endpoints or, if there are none, those of a temporary local cluster."""
     if words:
         yield words
         return

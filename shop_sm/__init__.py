@@ -1,9 +1,9 @@
-"""The orders, stock and payments of a web shop, as a state machine of ``replog``.
+"""An example replog application: the orders, stock and payments of a web shop as a replicated state machine.
 
-``Shop`` is the state machine, ``ShopClient`` its commands and queries as methods over a client of the log,
-``sim_workload`` what ``replog sim --state-machine shop_sm:Shop`` runs it with.
+``Shop`` is the state machine. ``ShopClient`` wraps a replog client with a typed method for each command and query.
+``sim_workload`` supplies the workload for ``replog sim --state-machine shop_sm:Shop``.
 
-Never: import anything private of `replog`.
+This package must use only the public API of ``replog``.
 """
 
 from .client import ShopClient

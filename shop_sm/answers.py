@@ -1,4 +1,4 @@
-"""What a query answers. Closed; every page says where the next one goes on."""
+"""The responses to the shop's queries, as a closed union. Each paged response carries the next page's cursor."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from .order_status import Status
 
 
 class NotFound(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """There is no such product, customer or order."""
+    """The requested product, customer or order does not exist."""
 
     what: str
     name: str
@@ -26,7 +26,10 @@ class InvalidQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2
 
 
 class ProductAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """``on_hand`` is free to order; ``reserved`` waits for payment; ``on_hand + reserved + sold == received``."""
+    """A product and its stock levels, where ``on_hand + reserved + sold == received``.
+
+    ``on_hand`` units are available to order. ``reserved`` units belong to unpaid orders.
+    """
 
     sku: str
     name: str
@@ -50,7 +53,7 @@ class StockAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4)
 
 
 class ProductsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """``next_after``: the ``after`` of the next page, empty on the last one."""
+    """A page of products. Pass ``next_after`` as ``after`` to get the next page; it is empty on the last page."""
 
     products: list[ProductAnswer]
     next_after: str
@@ -63,7 +66,7 @@ class CustomerAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class LineAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """``name`` is what the product was called when it was ordered; orders that did not keep it have none."""
+    """One line of an order. ``name`` is the product's name at order time, or empty if the order did not store it."""
 
     sku: str
     quantity: int
@@ -76,7 +79,7 @@ class LineAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class CancellationAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A part of an order that was cancelled: ``units`` of each line, worth ``value_minor`` with tax."""
+    """A partial cancellation of an order: the ``units`` removed from each line, worth ``value_minor`` with tax."""
 
     reference: str
     units: list[int]
@@ -87,12 +90,16 @@ class CancellationAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False)
 
 
 class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
-    """An order as it stands; times are log time in ms, 0 where it has not come to that.
+    """The current state of an order. Timestamps are log time in milliseconds, or 0 if the step has not happened.
 
-    ``lines`` are as they were ordered, ``total_minor`` and ``units`` are of what is left; the total is the goods, the
-    tax on each line and on shipping (``tax_minor`` together), and shipping.
-    ``booked_day`` counts days since 1970-01-01; ``payment`` is the payment's reference, and under those in ``tried``
-    money may have been set aside.
+    Attributes:
+        lines: The lines as originally ordered.
+        total_minor: The price of the remaining goods plus shipping and tax, after partial cancellations.
+        units: The units that remain after partial cancellations.
+        booked_day: The accounting day, in days since 1970-01-01.
+        payment: The reference of the payment.
+        tax_minor: The sum of the tax on each line and on shipping.
+        tried: Payment references under which a card may have been authorised.
     """
 
     order: str
@@ -120,7 +127,7 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
 
     @property
     def lines_left(self) -> list[tuple[LineAnswer, int]]:
-        """Each line with the units of it that were not cancelled: those are paid for, packed and sent."""
+        """Each order line with the number of its units that were not cancelled."""
         return [
             (line, line.quantity - sum(part.units[place] for part in self.cancellations))
             for place, line in enumerate(self.lines)
@@ -128,32 +135,32 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
 
     @property
     def paid_minor(self) -> int:
-        """What one pays, or has paid, for it: what was cancelled before the payment is not in it."""
+        """The amount paid or payable for the order, excluding parts cancelled before payment."""
         return self.total_minor + sum(part.value_minor for part in self.cancellations if part.is_owed)
 
     @property
     def owed_minor(self) -> int:
-        """What of that is to go back, and has not."""
+        """The amount that still has to be refunded to the customer."""
         parts = sum(part.value_minor for part in self.cancellations if part.is_owed and not part.refunded_ms)
         return parts + (self.total_minor if self.status is Status.REFUND_DUE else 0)
 
 
 class OrdersPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """``next_cursor``: the ``cursor`` of the next page, empty on the last one."""
+    """A page of orders. Pass ``next_cursor`` as ``cursor`` to get the next page; it is empty on the last page."""
 
     orders: list[OrderAnswer]
     next_cursor: bytes
 
 
 class DayTotals(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Totals of orders booked on a day (of all days in ``Totals``, where ``day`` is 0).
+    """Totals of the orders booked on one day in one currency. In ``Totals`` they cover all days, and ``day`` is 0.
 
-    Parameters
-    ----------
-    by_status: how many orders stand at each ``Status``, in its order.
-    units, revenue_minor: of the orders paid and not cancelled.
-    reserved_units: of the orders placed and not yet paid.
-    refund_due_minor: taken, and owed back.
+    Attributes:
+        by_status: The number of orders in each status, indexed by ``Status``.
+        units: Units in orders that are paid and not cancelled.
+        revenue_minor: The value of those orders.
+        reserved_units: Units in orders that are placed but not yet paid.
+        refund_due_minor: Money that was received and still has to be refunded.
     """
 
     day: int
@@ -172,7 +179,7 @@ class DaysPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
 
 
 class TermsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
-    """All 0 in a currency for which no terms were set."""
+    """The tax and shipping settings for a currency. All values are 0 if none were set."""
 
     currency: str
     tax_ppm: int
@@ -181,7 +188,7 @@ class TermsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16
 
 
 class Totals(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
-    """One row a currency, in order of its code; ``terms`` are those that were set, in the same order."""
+    """Shop-wide totals. ``currencies`` and ``terms`` (tax and shipping settings) are sorted by currency code."""
 
     product_count: int
     customer_count: int
@@ -190,15 +197,14 @@ class Totals(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
 
 
 class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
-    """What a stretch of records showed.
+    """The result of checking one range of records against the shop's invariants.
 
-    Parameters
-    ----------
-    record_count: records looked at.
-    violations: sentences about records that contradict themselves or one another.
-    balances: per kind of account what this stretch adds to it, modulo ``audit.MODULUS``. Over all pages of one
-        state every account sums to 0.
-    next_cursor: empty on the last page.
+    Attributes:
+        record_count: The number of records checked.
+        violations: A message for each record that is inconsistent with itself or with another record.
+        balances: This range's contribution to each kind of account, modulo ``handlers.invariants.MODULUS``. Summed over
+            all pages of one state, every balance must be 0.
+        next_cursor: The cursor of the next page; empty on the last page.
     """
 
     record_count: int
@@ -208,7 +214,7 @@ class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
 
 
 class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """``epoch``: sessions that were begun under another one have ended."""
+    """A customer's credentials. Login sessions that were issued under an earlier ``epoch`` are revoked."""
 
     customer: str
     name: str
@@ -223,9 +229,9 @@ class CartLine(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class CartAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13):
-    """A cart at the prices and terms of the moment.
+    """A cart, priced with the current prices, tax and shipping.
 
-    ``currency`` is empty, and the sums are 0, if there is nothing in it or more than one currency.
+    If the cart is empty or mixes currencies, ``currency`` is empty and the amounts are 0.
     """
 
     revision: int
@@ -239,7 +245,7 @@ class CartAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13)
 
 
 class EventAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """``kind`` like ``order.paid``; ``subject`` is the order, the sku or the customer that it is about."""
+    """One event of the change feed. ``kind`` is, say, ``order.paid``; ``subject`` is the order, SKU or customer."""
 
     number: int
     kind: str
@@ -249,7 +255,11 @@ class EventAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class EventsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
-    """``first`` is the oldest event that is kept, ``next_event`` the number of the next one; 0: no feed was opened."""
+    """A page of the change feed.
+
+    ``first`` is the number of the oldest retained event, and ``next_event`` is the number that the next event will get.
+    Both are 0 until the feed is enabled with ``OpenFeed``.
+    """
 
     events: list[EventAnswer]
     first: int
@@ -257,7 +267,7 @@ class EventsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14)
 
 
 class AdjustmentAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """``on_hand`` was free to order right after it."""
+    """One stock adjustment. ``on_hand`` is the available stock immediately after the adjustment."""
 
     reference: str
     delta: int
@@ -267,14 +277,14 @@ class AdjustmentAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class AdjustmentsPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=15):
-    """``next_after``: the ``after`` of the next page, empty on the last one."""
+    """A page of stock adjustments. Pass ``next_after`` as ``after`` for the next page; empty on the last page."""
 
     adjustments: list[AdjustmentAnswer]
     next_after: str
 
 
 class CommandsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=17):
-    """``version`` is the replica's ``commands.COMMANDS_VERSION``."""
+    """The version of the command set that a replica supports: its ``commands.COMMANDS_VERSION``."""
 
     version: int
 

@@ -1,10 +1,10 @@
-"""The shop as typed methods, over a client of the log.
+"""A typed client for the shop, built on a replog client.
 
-Refusals are results, not exceptions: ``OutOfStock`` is the shop working. What is raised is what the log's client
-raises (``Unavailable``, ``OutcomeUnknown``, ...). Every command may be sent again after ``OutcomeUnknown``: it carries
-an id of its own, so it happens once, whatever the session.
+Business rejections such as ``OutOfStock`` are returned as results, not raised. The methods raise the replog client's
+exceptions (``Unavailable``, ``OutcomeUnknown`` and so on). Every command is safe to retry after ``OutcomeUnknown``,
+even in a new session, because it carries its own ID and takes effect only once.
 
-Results and answers keep the values of ``results`` and ``answers``; there is no second set of classes.
+The methods return the classes of ``results`` and ``answers`` directly.
 """
 
 from __future__ import annotations
@@ -48,40 +48,39 @@ TIMEOUT_S = 10.0
 
 
 class UnexpectedAnswer(ReplogError):
-    """The replicas answered something this client has no name for: they run another version, or no shop at all."""
+    """The replicas sent an unexpected reply: they run a different shop version or a different state machine."""
 
     exit_code = 4
 
 
 class Reply(Protocol):
-    """What a submitted command brings back."""
+    """The receipt for a submitted command, with the state machine's reply."""
 
     @property
     def reply(self) -> bytes: ...
 
 
 class LogClient(Protocol):
-    """What is needed of ``replog.Client``: both raise its errors when ``timeout`` seconds have passed."""
+    """The methods of ``replog.Client`` that the shop uses. Both raise a replog error after ``timeout`` seconds."""
 
-    async def submit(self, payload: bytes, *, timeout: float) -> Reply: ...  # noqa: ASYNC109 - not ours to name
+    async def submit(self, payload: bytes, *, timeout: float) -> Reply: ...  # noqa: ASYNC109 - as in replog.Client
 
     async def query(
         self,
         request: bytes,
         *,
         consistency: Consistency,
-        timeout: float,  # noqa: ASYNC109 - not ours to name
+        timeout: float,  # noqa: ASYNC109 - as in replog.Client
     ) -> bytes: ...
 
 
 class ShopClient:
-    """One shop.
+    """A client with one typed method for each of the shop's common commands and queries.
 
-    Parameters
-    ----------
-    log: an open ``replog.Client``; it stays the caller's.
-    timeout_s: for each call.
-    consistency: of queries; ``stale`` asks the nearest node, without a round to the others.
+    Args:
+        log: An open ``replog.Client``. The caller remains responsible for closing it.
+        timeout_s: The timeout of each call.
+        consistency: The consistency of queries. ``stale`` reads from the nearest node without contacting the others.
     """
 
     def __init__(
@@ -96,7 +95,7 @@ class ShopClient:
     async def put_product(
         self, sku: str, name: str, price_minor: int, currency: str, picture_url: str = ""
     ) -> ProductStored | Refusal:
-        """All of it as it is to be: without a picture it has none, and one that was withdrawn is sold again."""
+        """Create or fully replace a product. An omitted picture is removed, and a withdrawn product is sold again."""
         command = commands.PutProduct(sku, name, price_minor, currency, picture_url)
         return expect(await self.run(command), ProductStored)
 
@@ -112,19 +111,19 @@ class ShopClient:
     async def sign_up(
         self, customer: str, name: str, password_hash: str, *, is_merchant: bool = False
     ) -> CustomerRegistered | Refusal:
-        """``password_hash`` is argon2's: a password itself never enters the log."""
+        """Register a customer with a login. Pass an Argon2 hash, so that the password never enters the log."""
         return expect(await self.run(commands.SignUp(customer, name, password_hash, is_merchant)), CustomerRegistered)
 
     # --- buying ---
 
     async def set_cart(self, customer: str, sku: str, quantity: int) -> CartChanged | Refusal:
-        """So many of a product lie in the customer's cart; 0 takes it out."""
+        """Set the quantity of a product in a customer's cart. A quantity of 0 removes the product."""
         return expect(await self.run(commands.SetCart(customer, sku, quantity)), CartChanged)
 
     async def set_terms(
         self, currency: str, tax_ppm: int, *, shipping_minor: int = 0, free_from_minor: int = 0
     ) -> TermsSet | Refusal:
-        """Tax and shipping of the check-outs from now on, both: see ``commands.SetTerms``."""
+        """Set both tax and shipping for future checkouts in a currency. See ``commands.SetTerms``."""
         return expect(await self.run(commands.SetTerms(currency, tax_ppm, shipping_minor, free_from_minor)), TermsSet)
 
     async def check_out(
@@ -141,7 +140,7 @@ class ShopClient:
         currency: str = "",
         revisions: Sequence[int] = (),
     ) -> OrderPlaced | Refusal:
-        """An order with tax and shipping, at the total that the customer saw; see ``commands.CheckOut``."""
+        """Place an order with tax and shipping, at the total shown to the customer. See ``commands.CheckOut``."""
         command = commands.CheckOut(
             order,
             customer,
@@ -169,19 +168,19 @@ class ShopClient:
         booked_day: int = 0,
         pay_within_ms: int = PAY_WITHIN_MS_DEFAULT,
     ) -> OrderPlaced | Refusal:
-        """``lines`` are (sku, quantity); see ``commands.PlaceOrder`` for the rest."""
+        """Place an order for ``lines`` of (SKU, quantity). See ``commands.PlaceOrder`` for the other arguments."""
         command = commands.PlaceOrder(order, customer, _wanted(lines), booked_day, pay_within_ms)
         return expect(await self.run(command), OrderPlaced)
 
     async def pay_order(
         self, order: str, amount_minor: int, currency: str, reference: str
     ) -> OrderAdvanced | RefundOwed | Refusal:
-        """``RefundOwed``: the order was over; its money is recorded and must go back."""
+        """Record a payment. Returns ``RefundOwed`` if the order had already expired or been cancelled."""
         result = await self.run(commands.PayOrder(order, amount_minor, currency, reference))
         return result if isinstance(result, RefundOwed) else expect(result, OrderAdvanced)
 
     async def ship_order(self, order: str, *, units: int = -1) -> OrderAdvanced | Refusal:
-        """``units`` are the pieces in the parcel; an order that has others by then is refused."""
+        """Mark an order as shipped. If ``units`` is given and differs from the order's units, it is refused."""
         return expect(await self.run(commands.ShipOrder(order, units)), OrderAdvanced)
 
     async def deliver_order(self, order: str) -> OrderAdvanced | Refusal:
@@ -196,7 +195,7 @@ class ShopClient:
     async def cancel_lines(
         self, order: str, reference: str, lines: Sequence[tuple[str, int]]
     ) -> LinesCancelled | Refusal:
-        """Cancel a part of an order, once under ``reference``; what was paid for it is owed back."""
+        """Cancel part of an order, at most once per ``reference``. If the part was paid for, a refund is due."""
         return expect(
             await self.run(commands.CancelLines(order, reference, _wanted(lines), tells_kinds=True)), LinesCancelled
         )
@@ -204,21 +203,21 @@ class ShopClient:
     async def return_lines(
         self, order: str, reference: str, lines: Sequence[tuple[str, int]], *, units: int = -1
     ) -> LinesCancelled | Refusal:
-        """Goods that had left the house came back, once under ``reference``; their price is owed.
+        """Record a return of shipped goods, at most once per ``reference``. A refund of their price becomes due.
 
-        ``units`` are the pieces that the order had when you looked; one that has others by then is refused.
+        ``units`` is the order's unit count as the caller last read it. The return is refused if the count has changed.
         """
         command = commands.ReturnLines(order, reference, _wanted(lines), tells_kinds=True, units=units)
         return expect(await self.run(command), LinesCancelled)
 
     async def refund_lines(self, order: str, reference: str) -> LinesRefunded | Refusal:
-        """The money of the cancellation ``reference`` went back."""
+        """Record that the partial cancellation or return ``reference`` was refunded."""
         return expect(await self.run(commands.RefundLines(order, reference)), LinesRefunded)
 
     async def expire_orders(self, orders_max: int = 100) -> OrdersExpired | Refusal:
         return expect(await self.run(commands.ExpireOrders(orders_max)), OrdersExpired)
 
-    # --- questions ---
+    # --- queries ---
 
     async def product(self, sku: str) -> answers.ProductAnswer | NotFound:
         return found(await self.ask(queries.ProductQuery(sku)), answers.ProductAnswer)
@@ -233,14 +232,14 @@ class ShopClient:
         return found(await self.ask(queries.OrderQuery(order)), answers.OrderAnswer)
 
     async def cart(self, customer: str) -> answers.CartAnswer | NotFound:
-        """What lies in it, at the prices and terms of the moment."""
+        """Return a customer's cart, priced with the current prices, tax and shipping."""
         return found(await self.ask(queries.CartQuery(customer)), answers.CartAnswer)
 
     async def totals(self) -> answers.Totals:
         return page(await self.ask(queries.TotalsQuery()), answers.Totals)
 
     async def products(self, prefix: str = "", after: str = "") -> AsyncGenerator[answers.ProductAnswer, None]:
-        """Products behind ``after`` in order of sku, fetched a page at a time; each page is a read of its own."""
+        """Yield the products after the SKU ``after``, in SKU order. Each page is fetched by a separate read."""
         while True:
             one = page(await self.ask(queries.ProductsQuery(prefix, after)), answers.ProductsPage)
             for product in one.products:
@@ -250,7 +249,7 @@ class ShopClient:
                 return
 
     async def low_stock(self, at_most: int) -> AsyncGenerator[answers.ProductAnswer, None]:
-        """Products to order again, fetched a page at a time."""
+        """Yield the products with at most ``at_most`` units on hand, fetching one page at a time."""
         after = ""
         while True:
             one = page(await self.ask(queries.LowStockQuery(at_most, after)), answers.ProductsPage)
@@ -261,7 +260,7 @@ class ShopClient:
                 return
 
     async def orders_of(self, customer: str) -> AsyncGenerator[answers.OrderAnswer, None]:
-        """A customer's orders, newest first. Raises ``LookupError`` for an unknown customer."""
+        """Yield a customer's orders, newest first. Raises ``LookupError`` for an unknown customer."""
         cursor = b""
         while True:
             answer = await self.ask(queries.CustomerOrdersQuery(customer, cursor))
@@ -275,7 +274,7 @@ class ShopClient:
                 return
 
     async def orders_at(self, status: Status) -> AsyncGenerator[answers.OrderAnswer, None]:
-        """Orders at a status, oldest first; those placed: soonest due first."""
+        """Yield the orders with a status, oldest first. ``PLACED`` orders are sorted by payment deadline."""
         cursor = b""
         while True:
             one = page(await self.ask(queries.StatusOrdersQuery(status, cursor)), answers.OrdersPage)
@@ -286,11 +285,11 @@ class ShopClient:
                 return
 
     def debts(self) -> AsyncGenerator[answers.OrderAnswer, None]:
-        """Orders of which money is to go back (``owed_minor``), oldest first."""
+        """Yield the orders with an outstanding refund (``owed_minor``), oldest first."""
         return find_debts(self.ask)
 
     async def days(self) -> AsyncGenerator[answers.DayTotals, None]:
-        """Totals by day and currency, oldest first."""
+        """Yield the totals for each day and currency, oldest first."""
         cursor = b""
         while True:
             one = page(await self.ask(queries.DaysQuery(cursor)), answers.DaysPage)
@@ -300,27 +299,27 @@ class ShopClient:
             if not cursor:
                 return
 
-    # --- any of them ---
+    # --- generic commands and queries ---
 
     async def run(self, command: commands.SingleCommand) -> SingleResult:
-        """Any command by value."""
+        """Submit any single command and return its decoded result."""
         receipt = await self._log.submit(commands.encode_command(command), timeout=self._timeout_s)
         result = decoded(decode_result, receipt.reply)
         if isinstance(result, BatchDone):
-            raise UnexpectedAnswer(f"a batch's results to {type(command).__name__}")
+            raise UnexpectedAnswer(f"expected a single result for {type(command).__name__}, but got a batch result")
         return result
 
     async def run_batch(self, batch: Sequence[commands.SingleCommand]) -> list[SingleResult]:
-        """Several commands in one place of the log; one result each, in order.
+        """Submit several commands as one log entry and return their results in order.
 
-        A batch of a size that is not taken has one result, the refusal.
+        If the batch is empty or too large, the list contains a single refusal.
         """
         receipt = await self._log.submit(commands.encode_command(commands.Batch(list(batch))), timeout=self._timeout_s)
         result = decoded(decode_result, receipt.reply)
         return result.results if isinstance(result, BatchDone) else [result]
 
     async def ask(self, query: Query) -> Answer:
-        """Any query by value."""
+        """Run any query and return its decoded answer."""
         request = queries.encode_query(query)
         answer = await self._log.query(request, consistency=self._consistency, timeout=self._timeout_s)
         return decoded(answers.decode_answer, answer)
@@ -331,25 +330,25 @@ def _wanted(lines: Sequence[tuple[str, int]]) -> list[Wanted]:
 
 
 def decoded(decode: Callable[[bytes], Kind], data: bytes) -> Kind:
-    """What replicas answered, as a value. Raises ``UnexpectedAnswer``."""
+    """Decode a reply from the replicas. Raises ``UnexpectedAnswer`` if decoding fails."""
     try:
         return decode(data)
     except msgspec.DecodeError as error:
         raise UnexpectedAnswer(
-            f"the replicas do not answer as this shop does ({error}); do they run shop_sm:Shop, of this version?"
+            f"cannot decode the reply ({error}); check that the replicas run this version of shop_sm:Shop"
         ) from None
 
 
 def expect(result: SingleResult, kind: type[Kind]) -> Kind | Refusal:
     if isinstance(result, kind | Refusal):
         return result
-    raise UnexpectedAnswer(f"{result} where {kind.__name__} or a refusal belongs")
+    raise UnexpectedAnswer(f"expected {kind.__name__} or a refusal, but got {result}")
 
 
 def found(answer: Answer, kind: type[Kind]) -> Kind | NotFound:
     if isinstance(answer, kind | NotFound):
         return answer
-    raise UnexpectedAnswer(f"{answer} where {kind.__name__} belongs")
+    raise UnexpectedAnswer(f"expected {kind.__name__}, but got {answer}")
 
 
 def page(answer: Answer, kind: type[Kind]) -> Kind:
@@ -357,4 +356,4 @@ def page(answer: Answer, kind: type[Kind]) -> Kind:
         raise ValueError(str(answer))
     if isinstance(answer, kind):
         return answer
-    raise UnexpectedAnswer(f"{answer} where {kind.__name__} belongs")
+    raise UnexpectedAnswer(f"expected {kind.__name__}, but got {answer}")

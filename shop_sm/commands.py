@@ -1,7 +1,7 @@
-"""What can be asked of the shop through the log: one Struct a command, and the bytes they travel as.
+"""The shop's replicated commands, one Struct each, and their MessagePack encoding.
 
-Decoding is strict about the number of fields. A replica that skipped a field it does not know would do less than
-another that knows it, and the two would diverge; so an unknown field is malformed everywhere.
+Decoding rejects unknown fields as malformed. A replica that ignored a field would apply the command differently from
+a replica that knows the field, and their states would diverge.
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ import msgspec
 from .limits import PAY_WITHIN_MS_DEFAULT
 
 COMMANDS_VERSION = 2
-"""What this release understands: raised with every command or field that is new. ``replicas`` compares it, so that
-nobody sends what some replicas would not do."""
+"""The version of the command set. Increment it for every new command or field.
+
+``shop_sm.replicas`` checks it on each replica, so that clients do not send commands that some replicas cannot apply.
+"""
 
 
 class PutProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=1):
-    """Adds a product or changes it; the same content again changes nothing.
+    """Create or update a product. Repeating the command with the same content changes nothing.
 
-    Parameters
-    ----------
-    price_minor: in the currency's minor unit (cents); 0 is a gift.
-    currency: three capital letters (ISO 4217).
-    keeps_withdrawn: a product that is withdrawn stays so; False: it is sold again.
+    Attributes:
+        price_minor: The price in the currency's minor unit, such as cents. It may be 0.
+        currency: A three-letter ISO 4217 code.
+        keeps_withdrawn: If true, a withdrawn product stays withdrawn. If false, it goes on sale again.
     """
 
     sku: str
@@ -34,9 +35,9 @@ class PutProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True, fr
 
 
 class WithdrawProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=2):
-    """Takes no new orders for a product. What was ordered is not touched.
+    """Stop accepting new orders for a product. Existing orders are not affected.
 
-    ``revision`` is the one that was seen: at another one it is refused with ``ProductChanged``; -1: nobody looked.
+    The command is refused with ``ProductChanged`` unless the product is at ``revision``. -1 skips this check.
     """
 
     sku: str
@@ -44,10 +45,10 @@ class WithdrawProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=Tru
 
 
 class AdjustStock(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=3):
-    """Books goods received (``delta`` > 0) or lost (< 0).
+    """Record goods received (``delta`` > 0) or lost (``delta`` < 0).
 
-    ``reference`` (the delivery note's number) makes it happen once: sent again, it answers as the first time.
-    ``reason`` is for whoever reads the ledger.
+    ``reference``, such as a delivery note number, makes the command idempotent: a repeat returns the first result.
+    ``reason`` is free text for the stock ledger.
     """
 
     sku: str
@@ -57,9 +58,9 @@ class AdjustStock(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class RegisterCustomer(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=4):
-    """Makes a customer known. ``name`` is unique in the shop, compared byte for byte.
+    """Register a customer. ``name`` must be unique in the shop and is compared byte for byte.
 
-    (Case folding depends on the Unicode tables of each replica's Python and could diverge.)
+    Names are not case-folded: that depends on each replica's Unicode tables, so replicas could diverge.
     """
 
     customer: str
@@ -67,22 +68,21 @@ class RegisterCustomer(msgspec.Struct, array_like=True, forbid_unknown_fields=Tr
 
 
 class Wanted(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
-    """A line of an order as the client asks for it."""
+    """A requested order line: a product and a quantity."""
 
     sku: str
     quantity: int
 
 
 class PlaceOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=5):
-    """Places an order at the catalogue's prices and reserves its goods: all lines or none.
+    """Place an order at catalogue prices and reserve its goods, for all lines or none.
 
-    Parameters
-    ----------
-    order: chosen by the client. Sent again with the same content it answers as the first time, under any session;
-        with other content it is refused. Ascending ids (a date first, say) keep the store's pages dense.
-    lines: a sku may stand in one line only; twice is refused, not merged, because it is a caller's mistake.
-    booked_day: days since 1970-01-01 for orders taken elsewhere; 0 is the day of log time.
-    pay_within_ms: the order expires when log time has passed this long without payment.
+    Attributes:
+        order: An ID chosen by the client. A repeat with the same content returns the first result, in any session. The
+            same ID with different content is refused. Ascending IDs (date first, say) keep the store's pages dense.
+        lines: Each SKU may appear only once. Duplicates are a caller's mistake, so they are refused and not merged.
+        booked_day: The accounting day of an imported order, in days since 1970-01-01. 0 uses the current log time.
+        pay_within_ms: The order expires if it is still unpaid after this much log time.
     """
 
     order: str
@@ -93,7 +93,7 @@ class PlaceOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, fr
 
 
 class PayOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=6):
-    """Pays an order in full. ``reference`` is the payment provider's: the same one again answers as the first time."""
+    """Pay an order in full. A repeat with the same payment provider ``reference`` returns the first result."""
 
     order: str
     amount_minor: int
@@ -102,10 +102,10 @@ class PayOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class ShipOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=7):
-    """Records that a paid order has left the house.
+    """Record that a paid order was shipped.
 
-    ``units`` are the pieces in the parcel: an order that has others by then, because a part was cancelled while it was
-    packed, is refused with ``UnitsDiffer``; -1: nobody counted.
+    ``units`` is the number of items in the parcel. If it differs from the order's units, because part of the order was
+    cancelled during packing, the command is refused with ``UnitsDiffer``. -1 skips this check.
     """
 
     order: str
@@ -113,31 +113,31 @@ class ShipOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, fro
 
 
 class DeliverOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=8):
-    """Records that a shipped order has arrived."""
+    """Record that a shipped order was delivered."""
 
     order: str
 
 
 class CancelOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=9):
-    """Cancels a placed or paid order and returns its goods to stock; a paid one then waits for its refund."""
+    """Cancel a placed or paid order and return its goods to stock. A paid order then awaits its refund."""
 
     order: str
 
 
 class RefundOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=10):
-    """Records that the money of a cancelled paid order went back."""
+    """Record that a paid order was refunded after its cancellation."""
 
     order: str
 
 
 class ExpireOrders(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=11):
-    """Closes up to ``orders_max`` overdue orders at once; a quiet shop sends it now and then."""
+    """Expire up to ``orders_max`` overdue orders. Send it periodically when the shop receives no other commands."""
 
     orders_max: int = 100
 
 
 class SignUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=13):
-    """Registers a customer who can log in. ``password_hash`` was made outside: no replica ever sees a password."""
+    """Register a customer with a login. The client computes ``password_hash``, so no replica sees the password."""
 
     customer: str
     name: str
@@ -146,16 +146,16 @@ class SignUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen
 
 
 class ChangeLogin(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=14):
-    """Ends all sessions of a customer, and changes the password unless ``password_hash`` is empty."""
+    """Revoke all of a customer's login sessions, and change the password unless ``password_hash`` is empty."""
 
     customer: str
     password_hash: str = ""
 
 
 class SetCart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=15):
-    """How many of a product lie in a customer's cart; 0 takes it out. Twice is as good as once.
+    """Set the quantity of a product in a customer's cart; 0 removes the product. The command is idempotent.
 
-    ``revision`` is the cart's as it was seen: a change at another one is refused (``CartDiffers``); -1: nobody looked.
+    A change is refused with ``CartDiffers`` unless the cart is at ``revision``. -1 skips this check.
     """
 
     customer: str
@@ -165,13 +165,13 @@ class SetCart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froze
 
 
 class SetTerms(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=16):
-    """Tax and shipping of the check-outs from now on, for one currency.
+    """Set tax and shipping for future checkouts in one currency.
 
-    Parameters
-    ----------
-    tax_ppm: in parts per million, on top of prices: 190,000 is 19 %.
-    shipping_minor: of each order; ``free_from_minor`` of goods or more are sent for nothing, 0: none are.
-    seen: the three numbers as they stood when they were looked at: others are refused with ``TermsDiffer``.
+    Attributes:
+        tax_ppm: The tax added to prices, in parts per million: 190,000 is 19%.
+        shipping_minor: The shipping charge per order.
+        free_from_minor: Shipping is free if the goods cost at least this much. 0 disables free shipping.
+        seen: The three values as the caller last read them. If they have changed, the result is ``TermsDiffer``.
     """
 
     currency: str
@@ -182,20 +182,18 @@ class SetTerms(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class CheckOut(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=17):
-    """Places an order with the tax and shipping of the shop's terms, at the total that the customer saw.
+    """Place an order with tax and shipping, at the total that was shown to the customer.
 
-    Parameters
-    ----------
-    order, lines, pay_within_ms: as for ``PlaceOrder``.
-    total_minor: refused with ``PriceChanged`` if it costs something else; -1 takes what it costs.
-    cart: the revision of the customer's cart that is emptied with it; one that has changed since is left as it is.
-    ship_to: the name and address on the parcel.
-    is_whole_cart: refused with ``CartDiffers`` if that cart has changed since, so that nobody buys it twice.
-    keeps_terms: an order that is sent for nothing because it is large pays for shipping when so much of it is cancelled
-        that the rest would have; False: it never does.
-    currency: of the total that was seen; refused with ``PriceChanged`` in another one. Empty: nobody looked.
-    revisions: of the products as they were seen, by line; refused with ``ProductChanged`` if one stands at another.
-    keeps_names: the order tells what its products were called, whatever they are called later.
+    Attributes:
+        order, lines, pay_within_ms: As in ``PlaceOrder``.
+        total_minor: The expected total. A different total is refused with ``PriceChanged``. -1 accepts any total.
+        cart: The revision of the customer's cart. The cart is emptied only if it is still at this revision.
+        ship_to: The recipient's name and address.
+        is_whole_cart: Refuse with ``CartDiffers`` if the cart has changed, so that one cart is not ordered twice.
+        keeps_terms: Charge shipping later if partial cancellations take the order below the free shipping threshold.
+        currency: The expected currency. A different one is refused with ``PriceChanged``. Empty skips this check.
+        revisions: The expected revision of each line's product. A mismatch is refused with ``ProductChanged``.
+        keeps_names: Store the product names in the order, so that renaming a product does not change the order.
     """
 
     order: str
@@ -213,10 +211,10 @@ class CheckOut(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class CancelLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=18):
-    """Cancels a part of an order that has not left the house; once under ``reference``. What was paid is owed back.
+    """Cancel part of an unshipped order, at most once per ``reference``. If the part was paid for, a refund is due.
 
-    ``tells_kinds``: a return under that reference is another thing, and refused with ``CancellationDiffers``; False, as
-    in older commands: one of the same lines is taken for this.
+    If ``tells_kinds`` is true, a reference that a return already used is refused with ``CancellationDiffers``. If it is
+    false, as in older commands, a return with the same reference and lines counts as an earlier run of this command.
     """
 
     order: str
@@ -226,27 +224,27 @@ class CancelLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class RefundLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=19):
-    """Records that the money of the cancellation ``reference`` went back."""
+    """Record that the partial cancellation or return ``reference`` was refunded."""
 
     order: str
     reference: str
 
 
 class OpenFeed(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=20):
-    """From now on each change writes its event; a shop that nobody listens to does without."""
+    """Enable the change feed. From then on every change writes an event; until then no events are written."""
 
 
 class MarkRead(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=22):
-    """Remembers that a reader of the feed is done with all events through ``event``; it never goes back."""
+    """Record that ``reader`` has processed the change feed through ``event``. The position never moves backwards."""
 
     reader: str
     event: int
 
 
 class ChangeProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=23):
-    """``PutProduct`` for who has looked at the product: refused if it does not stand at ``revision`` any more.
+    """Create or update a product only if it is still at ``revision`` (a compare-and-set ``PutProduct``).
 
-    ``revision`` 0 is for a product that is not there yet.
+    ``revision`` 0 means that the product must not exist yet.
     """
 
     product: PutProduct
@@ -254,11 +252,14 @@ class ChangeProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
 
 
 class ReturnLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=24):
-    """Takes back goods that had left the house, once under ``reference``: they are in stock again, and their price is
-    owed. What came back broken is booked off by an adjustment. ``tells_kinds`` as for ``CancelLines``.
+    """Record a return of shipped goods, at most once per ``reference``.
 
-    ``units`` are the pieces that the order had when it was looked at: one that has others by then, because somebody
-    else took something back, is refused with ``UnitsDiffer``; -1: nobody looked.
+    The goods go back into stock and a refund of their price is due. Write off damaged goods with ``AdjustStock``.
+
+    Attributes:
+        tells_kinds: As in ``CancelLines``.
+        units: The order's unit count as the caller last read it. If another return has changed the count, the command
+            is refused with ``UnitsDiffer``. -1 skips this check.
     """
 
     order: str
@@ -269,10 +270,10 @@ class ReturnLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class TryPayment(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=25):
-    """Keeps with a placed order that money may be set aside for it under ``reference``.
+    """Record on a placed order that a card may be authorised under ``reference``.
 
-    Whoever tries another card says so before he asks the bank: whatever becomes of him, that money is let go when the
-    order is over, or paid in another way.
+    A web process sends this before it tries another card. Even if that process crashes, the authorisation is then
+    released when the order is closed or paid in another way.
     """
 
     order: str
@@ -280,7 +281,7 @@ class TryPayment(msgspec.Struct, array_like=True, forbid_unknown_fields=True, fr
 
 
 class FillCart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=26):
-    """``SetCart`` for several products at once: all of them or none, at the one ``revision`` that was seen."""
+    """Set the cart quantities of several products atomically, with one ``revision`` check as in ``SetCart``."""
 
     customer: str
     lines: list[Wanted]
@@ -316,18 +317,18 @@ SingleCommand = (
 
 
 class Batch(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=12):
-    """Commands run one after the other in one place of the log; each succeeds or is refused for itself."""
+    """Run several commands in order in one log entry. Each command succeeds or is refused independently."""
 
     commands: list[SingleCommand]
 
 
 class Once(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=21):
-    """A command under an idempotency key: for a day the same request has the same answer, refusals too.
+    """A command with an idempotency key. For 24 hours a repeat returns the first result, even if that was a refusal.
 
-    Parameters
-    ----------
-    customer, key: whose key it is, and the key.
-    request: a digest of what was asked; the key with another one is refused with ``KeyReused``.
+    Attributes:
+        customer: The owner of the key. Each customer has a separate key space.
+        key: The idempotency key.
+        request: A digest of the request. The same key with a different digest is refused with ``KeyReused``.
     """
 
     customer: str
@@ -343,7 +344,7 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Raises ``ValueError`` for a number that no replica could read."""
+    """Encode a command. Raises ``ValueError`` if one of its integers does not fit into 64 bits."""
     try:
         return _encoder.encode(command)
     except OverflowError:
@@ -351,5 +352,5 @@ def encode_command(command: Command) -> bytes:
 
 
 def decode_command(payload: bytes) -> Command:
-    """Raises ``msgspec.DecodeError`` for bytes that are no command."""
+    """Decode a command. Raises ``msgspec.DecodeError`` if ``payload`` is not a valid command."""
     return _decoder.decode(payload)

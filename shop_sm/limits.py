@@ -1,72 +1,72 @@
-"""Every bound of the shop, in one place, with the reason for its size.
+"""The shop's limits and the reasons for their values.
 
-They are part of the state machine: two replicas with different bounds would give different answers, so none of
-them is a setting.
+The limits are part of the state machine. Replicas with different limits would return different results, so none of
+them is configurable.
 """
 
 from __future__ import annotations
 
 IDENTIFIER_CHARS_MAX = 64
-"""Of a sku, customer, order or reference: two of them and a separator stay far below the store's 500-byte keys."""
+"""Maximum length of a SKU, customer ID, order ID or reference. Two IDs fit easily in the store's 500-byte keys."""
 
 NAME_BYTES_MAX = 200
-"""Of a product's or customer's name, in UTF-8: what a person types, and still fits in a key."""
+"""Maximum UTF-8 size of a product or customer name. A name must fit in a key."""
 
 PICTURE_URL_BYTES_MAX = 500
 
 LINES_MAX = 100
-"""Lines of one order; with ``EXPIRED_PER_COMMAND_MAX`` it bounds the work of one command."""
+"""Maximum lines per order. Together with ``EXPIRED_PER_COMMAND_MAX`` it bounds the work of one command."""
 
 QUANTITY_MAX = 10_000
 
 PRICE_MINOR_MAX = 10**9
-"""Ten million dollars; ``LINES_MAX * QUANTITY_MAX * PRICE_MINOR_MAX`` is 10**15, below 2**53 (exact in JSON)."""
+"""Ten million dollars. The largest order then costs 10**15 minor units, below 2**53 and so exact in JSON."""
 
 ADJUSTMENT_MAX = 10**9
 RECEIVED_MAX = 2**53 - 1
-"""Units of one product ever received; what is reserved or sold is part of it and needs no bound of its own."""
+"""Maximum units ever received of one product. This also bounds the reserved and sold units."""
 
 DAY_MAX = 2**16 - 1
-"""Days since 1970-01-01, to the year 2149: two bytes in a key."""
+"""The last accounting day (in 2149), in days since 1970-01-01. Keys store the day in two bytes."""
 
 DAY_MINOR_MAX = 2**47 - 1
-"""Money of one day and currency. ``DAY_MAX`` such days stay below 2**63, so no sum can overflow anywhere."""
+"""Maximum amount per day and currency. ``DAY_MAX`` such days sum to less than 2**63, so no total overflows."""
 
 DAY_ORDERS_MAX = 2**32 - 1
-"""Four bytes in a key."""
+"""Maximum orders per day and currency. Keys store the order's number in four bytes."""
 
 PAY_WITHIN_MS_MAX = 400 * 86_400_000
 PAY_WITHIN_MS_DEFAULT = 30 * 60_000
-"""Half an hour: a cart's reservation must not keep goods from others for long."""
+"""The default payment deadline, 30 minutes, so that an unpaid order does not block stock for long."""
 
 BATCH_COMMANDS_MAX = 256
 EXPIRED_PER_COMMAND_MAX = 4
-"""Overdue orders closed ahead of each command: a day's backlog is worked off without one slow command."""
+"""Maximum overdue orders expired before each command, so that a backlog does not make one command slow."""
 
 SWEEP_MAX = 1_000
 PAGE_MAX = 1_000
 SCANNED_PER_QUERY_MAX = 10_000
-"""Records a query may look at before it answers with a cursor: about ten milliseconds of a replica's time."""
+"""Maximum records that a query scans before it returns a cursor: about 10 ms of work for a replica."""
 
 TAX_PPM_MAX = 10**6
-"""A rate in parts per million: a whole price on top is the most."""
+"""The maximum tax rate, 100%, in parts per million."""
 
 CANCELLATIONS_MAX = 50
-"""Of parts of one order: they are kept with it."""
+"""Maximum partial cancellations and returns per order. They are stored in the order's record."""
 
 PAYMENTS_TRIED_MAX = 20
-"""For one order: they are kept with it, and a provider is asked to let each go."""
+"""Maximum payment attempts per order. Each is stored in the order and later released at the payment provider."""
 
 REASON_BYTES_MAX = 200
 SHIP_TO_BYTES_MAX = 500
 PASSWORD_HASH_BYTES_MAX = 300
-"""An argon2 hash with its parameters has about a hundred."""
+"""Maximum size of a password hash. An Argon2 hash with its parameters takes about 100 bytes."""
 
 REPLY_KEPT_MS = 24 * 3_600_000
-"""How long an idempotency key is known: a day, as payment services have it."""
+"""How long the reply for an idempotency key is cached: 24 hours, as is usual for payment services."""
 REPLIES_FORGOTTEN_PER_COMMAND_MAX = 2
 
 EVENTS_KEPT = 100_000
-"""A reader that is further behind begins anew from the records themselves."""
+"""The number of events retained. A reader that falls further behind must resynchronise from the records."""
 
 LOG_TIME_MS_MAX = 2**62

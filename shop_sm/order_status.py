@@ -1,4 +1,4 @@
-"""An order's life, as a table: what may follow what, and where its goods and money are meanwhile.
+"""The life cycle of an order: the allowed status transitions, and how each status counts stock and revenue.
 
         place          pay          ship            deliver
     (stock) -> PLACED ------> PAID -------> SHIPPED ---------> DELIVERED
@@ -9,9 +9,9 @@
                  |     |   pay     ^
                  +-----+-----------+
 
-Goods of a PLACED order are reserved; from PAID on they are sold; every other end returns them to stock. From SHIPPED
-on nothing returns by itself: what comes back is booked when it is seen, line by line (``cancelling``), and the order
-stays where it is.
+The goods of a PLACED order are reserved. From PAID on they count as sold. Cancellation and expiry return them to
+stock. Once an order is SHIPPED, only an explicit return restocks its lines (``handlers.cancellations``), and a return
+does not change the order's status.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import enum
 
 
 class Status(enum.IntEnum):
-    """Where an order stands. The numbers are stored: they never change their meaning."""
+    """The status of an order. The numeric values are stored, so their meaning must never change."""
 
     PLACED = 0
     PAID = 1
@@ -33,7 +33,7 @@ class Status(enum.IntEnum):
 
 
 class Action(enum.StrEnum):
-    """What can be asked of an order."""
+    """An operation that can be requested on an order."""
 
     PAY = "pay"
     SHIP = "ship"
@@ -58,7 +58,7 @@ TRANSITIONS: dict[tuple[Status, Action], Status] = {
 
 
 class Holding(enum.IntEnum):
-    """Where an order's goods are counted."""
+    """The stock counter that includes an order's goods: reserved, sold or neither."""
 
     NOWHERE = 0
     RESERVED = 1
@@ -75,4 +75,4 @@ HOLDING: dict[Status, Holding] = {
     Status.REFUND_DUE: Holding.NOWHERE,
     Status.REFUNDED: Holding.NOWHERE,
 }
-"""Revenue follows the goods: an order counts as revenue exactly while its goods are ``SOLD``."""
+"""The stock counter for each order status. An order counts as revenue exactly while its goods are ``SOLD``."""

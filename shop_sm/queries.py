@@ -1,4 +1,4 @@
-"""What can be asked of the shop without changing it. Pages go on from the cursor that the page before answered."""
+"""The shop's read-only queries. A paged query continues from the cursor that the previous page returned."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from .order_status import Status
 
 
 class ProductQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """A product with its stock."""
+    """Get a product and its stock levels."""
 
     sku: str
 
 
 class ProductsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """Products whose sku begins with ``prefix``, in order of sku."""
+    """List the products whose SKU starts with ``prefix``, in SKU order."""
 
     prefix: str = ""
     after: str = ""
@@ -23,7 +23,7 @@ class ProductsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class LowStockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """Products not withdrawn with at most ``at_most`` units on hand, in order of sku; a page may come back short."""
+    """List products on sale with at most ``at_most`` units on hand, in SKU order. Any page may be short."""
 
     at_most: int
     after: str = ""
@@ -31,7 +31,7 @@ class LowStockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class CustomerQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """A customer by id or, if that is empty, by exact name."""
+    """Get a customer by ID or, if the ID is empty, by exact name."""
 
     customer: str = ""
     name: str = ""
@@ -42,7 +42,7 @@ class OrderQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
 
 
 class CustomerOrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Orders of a customer, newest first."""
+    """List a customer's orders, newest first."""
 
     customer: str
     cursor: bytes = b""
@@ -50,7 +50,7 @@ class CustomerOrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False
 
 
 class StatusOrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
-    """Orders at a status, oldest first; those placed: soonest due first."""
+    """List the orders with a status, oldest first. ``PLACED`` orders are sorted by payment deadline."""
 
     status: Status
     cursor: bytes = b""
@@ -58,45 +58,45 @@ class StatusOrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, 
 
 
 class TotalsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """The whole shop in one row a currency."""
+    """Get the shop-wide totals, with one row per currency."""
 
 
 class DaysQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
-    """Totals by day and currency, oldest first."""
+    """List the totals for each day and currency, oldest first."""
 
     cursor: bytes = b""
     limit: int = 100
 
 
 class AuditQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
-    """Checks a stretch of the records; see ``audit``."""
+    """Check a range of records against the shop's invariants; see ``handlers.invariants``."""
 
     cursor: bytes = b""
     limit: int = 1_000
 
 
 class StockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
-    """A product's stock alone."""
+    """Get only the stock levels of a product."""
 
     sku: str
 
 
 class LoginQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """How a customer proves who she is: by id or, if that is empty, by exact name."""
+    """Get a customer's credentials by ID or, if the ID is empty, by exact name."""
 
     customer: str = ""
     name: str = ""
 
 
 class CartQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13):
-    """What lies in a customer's cart and what it costs; without ``customer`` the same of ``lines``."""
+    """Get a customer's cart with its price. If ``customer`` is empty, price ``lines`` instead."""
 
     customer: str = ""
     lines: list[Wanted] = []
 
 
 class EventsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
-    """What has happened behind event ``after``, and behind what ``reader`` is done with if one is named."""
+    """List the events after event number ``after`` and, if ``reader`` is given, after that reader's position."""
 
     after: int = 0
     limit: int = 100
@@ -104,7 +104,7 @@ class EventsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14
 
 
 class AdjustmentsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=15):
-    """A product's stock ledger, in order of the references."""
+    """List a product's stock adjustments, sorted by reference."""
 
     sku: str
     after: str = ""
@@ -112,13 +112,13 @@ class AdjustmentsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, t
 
 
 class TermsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
-    """What is added to check-outs in a currency."""
+    """Get the tax and shipping settings for a currency."""
 
     currency: str
 
 
 class CommandsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=17):
-    """Which commands the replica that is asked knows. One from before this question fails at it."""
+    """Get the version of the command set that a replica supports. Releases older than this query fail on it."""
 
 
 Query = (

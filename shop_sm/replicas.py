@@ -1,7 +1,7 @@
-"""Whether every replica knows the commands of this release.
+"""Check that every replica supports this release's commands, for safe rolling upgrades.
 
-A field that an older replica does not know is malformed to it and done by the others, and from then on their states
-differ. So whoever sends commands looks at the replicas first, each by itself.
+An older replica rejects a command with an unknown field as malformed while newer replicas apply it, and their states
+diverge. Clients therefore query each replica's version before they send commands.
 """
 
 from __future__ import annotations
@@ -28,14 +28,20 @@ LOGGER = logging.getLogger(__name__)
 ANSWERED_WITHIN_S = 2.0
 SURVEY_INTERVAL_S = 1.0
 HANGS = "accepts connections but does not answer"
-"""In the words of ``replog.ask_status``."""
-HANGING_LOOKS = 10
-"""So often a replica that runs and does not answer is asked again, before it counts as one that is down."""
+"""The phrase by which an error from ``replog.ask_status`` identifies a hung replica."""
+HANGING_POLLS_MAX = 10
+"""How many times a hung replica is polled before it is treated as down."""
 
 
 @attrs.frozen
 class Survey:
-    """Names of the members that run an older shop, and of those that did not answer; some of them run, and hang."""
+    """The result of checking the shop version on all replicas.
+
+    Attributes:
+        older: The members that run an older version.
+        silent: The members that did not respond.
+        hanging: The members of ``silent`` that accepted the connection.
+    """
 
     older: tuple[str, ...]
     silent: tuple[str, ...]
@@ -43,33 +49,33 @@ class Survey:
 
     @property
     def advice(self) -> str:
-        """Empty if no replica is older."""
+        """A message that names the replicas to upgrade, or an empty string if none is outdated."""
         where = ", ".join(self.older)
         if not where:
             return ""
-        return f"an older shop_sm:Shop, or none, runs on {where}; update all replicas first, then what sends commands"
+        return f"an older shop_sm:Shop, or none, runs on {where}; upgrade all replicas first, then the clients"
 
 
-async def look_at_replicas(log: Client, timeout_s: float) -> Survey:
-    """Raises ``Unavailable`` if nobody says in time who belongs to the cluster.
+async def survey_replicas(log: Client, timeout_s: float) -> Survey:
+    """Query every replica's shop version. Raises ``Unavailable`` if the membership cannot be read in time.
 
-    Each replica is given a part of that time, so that one that hangs leaves some for what is to be sent.
+    Each replica gets only part of ``timeout_s``, so that a hung replica leaves time for sending the command.
     """
     members = await log.members(is_stale=True, timeout=timeout_s)
     cluster_id = (await log.status(timeout=timeout_s)).cluster_id
     within_s = min(ANSWERED_WITHIN_S, timeout_s / 4)
     found: dict[str, list[str]] = {"older": [], "silent": [], "hanging": []}
 
-    async def look(name: str, address: str) -> None:
+    async def check(name: str, address: str) -> None:
         try:
             status = await replog.ask_status(address, timeout=within_s)
-            if status.cluster_id != cluster_id:  # it has the address of a member that is gone
+            if status.cluster_id != cluster_id:  # another cluster's node now uses this member's address
                 found["silent"].append(name)
                 return
             answer = await replog.ask_query(address, encode_query(CommandsQuery()), timeout=within_s)
             if not knows_commands(answer.reply):
                 found["older"].append(name)
-        except CommandFailed:  # it does not know the question
+        except CommandFailed:  # the replica predates CommandsQuery
             found["older"].append(name)
         except ReplogError as error:
             found["silent"].append(name)
@@ -77,13 +83,13 @@ async def look_at_replicas(log: Client, timeout_s: float) -> Survey:
 
     async with anyio.create_task_group() as tasks:
         for name, address in members.addresses.items():
-            if address and name not in members.witnesses:  # those run no shop
-                tasks.start_soon(look, name, address)
+            if address and name not in members.witnesses:  # witnesses run no state machine
+                tasks.start_soon(check, name, address)
     return Survey(**{what: tuple(sorted(names)) for what, names in found.items()})
 
 
 def knows_commands(reply: bytes) -> bool:
-    """Whether who answers so knows all that is sent from here."""
+    """Return whether a reply to ``CommandsQuery`` shows that the replica supports all of this release's commands."""
     try:
         answer = decode_answer(reply)
     except msgspec.DecodeError:
@@ -92,34 +98,39 @@ def knows_commands(reply: bytes) -> bool:
 
 
 async def wait_for_replicas(log: Client) -> None:
-    """Until no replica is older that answers, or that hangs and may answer soon. The program's log says who is waited
-    for, and who did not answer."""
-    told, hung = "", 0
-    while obstacle := await what_is_in_the_way(log, is_patient=hung < HANGING_LOOKS):
+    """Wait until no reachable replica runs an older shop version, and for a limited time for hung replicas.
+
+    Logs a warning that names the replicas being waited for and those that did not respond.
+    """
+    logged, hung = "", 0
+    while obstacle := await reason_to_wait(log, waits_for_hung=hung < HANGING_POLLS_MAX):
         hung += obstacle.endswith(HANGS)
-        if obstacle != told:
+        if obstacle != logged:
             LOGGER.warning("waiting to begin: %s", obstacle)
-        told = obstacle
+        logged = obstacle
         await anyio.sleep(SURVEY_INTERVAL_S)
 
 
-async def what_is_in_the_way(log: Client, *, is_patient: bool) -> str:
-    """Why nothing may be sent yet, if so. Who does not answer holds nobody up for long: it may be down for good."""
+async def reason_to_wait(log: Client, *, waits_for_hung: bool) -> str:
+    """Return the reason why commands cannot be sent yet, or an empty string.
+
+    An unresponsive replica delays the caller only briefly, because it may be down permanently.
+    """
     try:
-        found = await look_at_replicas(log, 4 * ANSWERED_WITHIN_S)
+        found = await survey_replicas(log, 4 * ANSWERED_WITHIN_S)
     except ReplogError:
         return "no replica answers"
-    if found.hanging and not found.older and is_patient:
+    if found.hanging and not found.older and waits_for_hung:
         return f"{', '.join(found.hanging)} {HANGS}"
     if found.silent and not found.older:
-        LOGGER.warning("%s did not answer: an older shop there has to be updated first", ", ".join(found.silent))
+        LOGGER.warning("%s did not answer; upgrade any older shop there before it rejoins", ", ".join(found.silent))
     return found.advice
 
 
 class CheckedLog:
-    """A client of the log that looks at the replicas before its first command; for programs that send a few.
+    """A replog client wrapper for short-lived programs that checks the replicas' versions before the first command.
 
-    ``submit`` raises ``Refused`` while one is older.
+    ``submit`` raises ``Refused`` while any replica runs an older shop version.
     """
 
     def __init__(self, log: Client) -> None:
@@ -129,7 +140,7 @@ class CheckedLog:
     async def submit(self, payload: bytes, *, timeout: float) -> Reply:  # noqa: ASYNC109 - replog.Client's name
         began_s = anyio.current_time()
         if not self._is_checked:
-            advice = (await look_at_replicas(self._log, timeout)).advice
+            advice = (await survey_replicas(self._log, timeout)).advice
             if advice:
                 raise Refused(f"nothing was done: {advice}.")
             self._is_checked = True

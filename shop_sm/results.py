@@ -1,6 +1,6 @@
-"""What a command answers: done, or refused and why. Closed, and never an exception.
+"""The results of the shop's commands, as a closed union. Failures are values, never exceptions.
 
-A refusal is a ``Refusal`` and reads as a sentence (``str``). It has changed nothing.
+A rejected command changes nothing and returns a subclass of ``Refusal``, whose ``str`` is a readable message.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from .order_status import Status
 
 
 class ProductStored(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """The product stands at ``revision`` (1 when it is new); an unchanged one keeps its revision."""
+    """The product is now at ``revision``, which is 1 for a new product. Identical content keeps the revision."""
 
     sku: str
     revision: int
 
 
 class StockAdjusted(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """``on_hand`` is what was free to order right after the adjustment."""
+    """The stock was adjusted. ``on_hand`` is the available stock immediately afterwards."""
 
     sku: str
     on_hand: int
@@ -29,7 +29,7 @@ class CustomerRegistered(msgspec.Struct, array_like=True, frozen=True, gc=False,
 
 
 class OrderPlaced(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """The goods are reserved until log time ``due_ms``."""
+    """The order was placed. Its goods are reserved until log time ``due_ms``."""
 
     order: str
     total_minor: int
@@ -40,7 +40,7 @@ class OrderPlaced(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4)
 
 
 class OrderAdvanced(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """The order came to stand at ``status`` at log time ``at_ms``."""
+    """The order moved to ``status`` at log time ``at_ms``."""
 
     order: str
     status: Status
@@ -48,20 +48,20 @@ class OrderAdvanced(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class OrdersExpired(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """``count`` overdue orders were closed; ``is_more``: others are overdue still."""
+    """``count`` overdue orders were expired. ``is_more`` is true if more are overdue."""
 
     count: int
     is_more: bool
 
 
 class RefundOwed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """The money for ``order`` came when that had expired or was cancelled: it is recorded, and its refund is due."""
+    """The payment arrived after the order had expired or been cancelled. It is recorded, and a refund is due."""
 
     order: str
     reference: str
 
     def __str__(self) -> str:
-        return f"order {self.order} was over when payment {self.reference} came; it is recorded, and its refund is due"
+        return f"order {self.order} was closed when payment {self.reference} came; it is recorded, and a refund is due"
 
 
 class CartChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
@@ -73,7 +73,7 @@ class TermsSet(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
 
 
 class LinesCancelled(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
-    """``value_minor`` was taken off the order, which came to ``total_minor``; ``is_owed``: it had been paid."""
+    """The order was reduced by ``value_minor`` to ``total_minor``. ``is_owed`` is true if a refund is due."""
 
     order: str
     reference: str
@@ -91,13 +91,13 @@ class LinesRefunded(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class FeedOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13):
-    """``next_event`` is the number that the next event has."""
+    """The change feed is enabled. ``next_event`` is the number that the next event will get."""
 
     next_event: int
 
 
 class ReadMarked(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
-    """The reader goes on behind ``event``."""
+    """The reader's position in the change feed is now ``event``; it resumes with the following event."""
 
     reader: str
     event: int
@@ -109,13 +109,13 @@ class PaymentTried(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Base of every refusal."""
+    """Base class of the results that reject a command."""
 
 
 class Malformed(Refusal, frozen=True, tag=20):
-    """The bytes are no command of this shop.
+    """The payload is not a valid shop command.
 
-    It does not say where they stop being one: a decoder's words change with its version, and replies must not.
+    The decoder's error text is omitted: it varies between library versions, and all replicas must reply identically.
     """
 
     def __str__(self) -> str:
@@ -123,7 +123,7 @@ class Malformed(Refusal, frozen=True, tag=20):
 
 
 class InvalidField(Refusal, frozen=True, tag=21):
-    """A field is outside its bounds (``limits``)."""
+    """A field of the command has an invalid value; see ``limits``."""
 
     field: str
     reason: str
@@ -164,7 +164,7 @@ class DuplicateSku(Refusal, frozen=True, tag=26):
     sku: str
 
     def __str__(self) -> str:
-        return f"product {self.sku} stands in two lines of the order; join them"
+        return f"product {self.sku} appears in two lines of the order; merge them into one line"
 
 
 class OutOfStock(Refusal, frozen=True, tag=27):
@@ -186,20 +186,20 @@ class MixedCurrencies(Refusal, frozen=True, tag=28):
 
 
 class AmountTooLarge(Refusal, frozen=True, tag=29):
-    """A sum would leave the range that is kept exactly."""
+    """The command would take a total or a count beyond its limit."""
 
     what: str
     limit: int
 
     def __str__(self) -> str:
-        return f"{self.what} would pass {self.limit}; take less at once"
+        return f"{self.what} would exceed the limit of {self.limit}; use a smaller amount"
 
 
 class NameTaken(Refusal, frozen=True, tag=30):
     name: str
 
     def __str__(self) -> str:
-        return f"another customer is called {self.name}; add something that tells them apart"
+        return f"another customer is called {self.name}; choose a different name"
 
 
 class CustomerDiffers(Refusal, frozen=True, tag=31):
@@ -242,49 +242,44 @@ class WrongAmount(Refusal, frozen=True, tag=34):
 
 
 class AlreadyPaid(Refusal, frozen=True, tag=35):
-    """Another payment has paid it. Money of this one is owed back by whoever took it: the shop knows nothing of it."""
+    """A different payment already paid the order. The shop does not record this one, so the caller must refund it."""
 
     order: str
     reference: str
 
     def __str__(self) -> str:
-        return (
-            f"order {self.order} was paid already, by {self.reference}; this payment is not recorded, so let its "
-            "money go back"
-        )
+        return f"order {self.order} was paid already, by {self.reference}; this payment is not recorded, so refund it"
 
 
 class PaymentUsed(Refusal, frozen=True, tag=37):
-    """A payment pays one order."""
+    """The payment reference has already paid a different order."""
 
     reference: str
     order: str
 
     def __str__(self) -> str:
-        return f"payment {self.reference} has paid order {self.order}; each payment has a reference of its own"
+        return f"payment {self.reference} has paid order {self.order}; each payment needs a unique reference"
 
 
 class TriedTooOften(Refusal, frozen=True, tag=46):
-    """An order keeps so many payments that were tried, and no more."""
+    """The order has reached its limit of recorded payment attempts."""
 
     order: str
     limit: int
 
     def __str__(self) -> str:
-        return (
-            f"{self.limit} payments were tried for order {self.order}, and no new one is taken; try one of them again"
-        )
+        return f"{self.limit} payments were tried for order {self.order}, which is the limit; retry one of them"
 
 
 class TransitionRefused(Refusal, frozen=True, tag=36):
-    """The order's life cycle has no such step from where it stands."""
+    """The order's current status does not allow the requested action."""
 
     order: str
     status: Status
     action: str
 
     def __str__(self) -> str:
-        return f"order {self.order} is {self.status.name.lower()}: {self.action} is not possible from there"
+        return f"order {self.order} is {self.status.name.lower()}: {self.action} is not possible in this status"
 
 
 class PriceChanged(Refusal, frozen=True, tag=38):
@@ -302,7 +297,7 @@ class CancellationDiffers(Refusal, frozen=True, tag=39):
 
     def __str__(self) -> str:
         return (
-            f"cancellation {self.reference} of order {self.order} was made before, of something else; "
+            f"cancellation {self.reference} of order {self.order} already exists with different content; "
             "a new one needs a new reference"
         )
 
@@ -319,11 +314,11 @@ class KeyReused(Refusal, frozen=True, tag=41):
     key: str
 
     def __str__(self) -> str:
-        return f"the idempotency key {self.key} came with another request before; a new request needs a new key"
+        return f"the idempotency key {self.key} was already used for a different request; use a new key"
 
 
 class ProductChanged(Refusal, frozen=True, tag=42):
-    """Somebody changed the product since, or made it; ``revision`` 0: it is not there."""
+    """The product is not at the expected revision. ``revision`` is the current one, or 0 if there is no product."""
 
     sku: str
     revision: int
@@ -332,13 +327,13 @@ class ProductChanged(Refusal, frozen=True, tag=42):
         if not self.revision:
             return f"there is no product {self.sku} any more; nothing was changed"
         return (
-            f"there is a product {self.sku} at revision {self.revision}, which you have not seen; nothing was changed. "
-            "Look at it first, or give a new one another number"
+            f"product {self.sku} is at revision {self.revision}, which you have not seen; nothing was changed. "
+            "Reload the product, or use a different SKU for a new one"
         )
 
 
 class CartDiffers(Refusal, frozen=True, tag=43):
-    """``revision`` is the one that the cart stands at."""
+    """The cart has changed since the caller read it. ``revision`` is the cart's current revision."""
 
     customer: str
     revision: int
@@ -348,7 +343,7 @@ class CartDiffers(Refusal, frozen=True, tag=43):
 
 
 class UnitsDiffer(Refusal, frozen=True, tag=44):
-    """Whoever packs or takes back counted on ``units`` pieces, and the order has ``expected``."""
+    """A shipment or return assumed that the order has ``units`` items, but it has ``expected`` items."""
 
     order: str
     units: int
@@ -357,17 +352,17 @@ class UnitsDiffer(Refusal, frozen=True, tag=44):
     def __str__(self) -> str:
         return (
             f"order {self.order} has {self.expected} pieces, not {self.units}. Nothing was recorded: count again, and "
-            "look whether a part of it was cancelled or came back"
+            "check whether part of it was cancelled or returned"
         )
 
 
 class TermsDiffer(Refusal, frozen=True, tag=45):
-    """Somebody changed the terms since."""
+    """The tax and shipping settings have changed since the caller read them."""
 
     currency: str
 
     def __str__(self) -> str:
-        return f"the terms of {self.currency} are not as you saw them; nothing was changed, so look at them again"
+        return f"tax and shipping for {self.currency} are not as you saw them; nothing was changed, so reload them"
 
 
 SingleResult = (
@@ -416,7 +411,7 @@ SingleResult = (
 
 
 class BatchDone(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
-    """One result a command of the batch, in order."""
+    """The results of a batch: one for each command, in order."""
 
     results: list[SingleResult]
 
@@ -432,5 +427,5 @@ def encode_result(result: Result) -> bytes:
 
 
 def decode_result(reply: bytes) -> Result:
-    """Raises ``msgspec.DecodeError`` when the reply is of a shop newer than this client."""
+    """Decode a result. Raises ``msgspec.DecodeError`` if the reply comes from a newer shop version."""
     return _decoder.decode(reply)

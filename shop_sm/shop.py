@@ -1,8 +1,8 @@
-"""The state machine of a web shop: decode, expire what is due, run, encode.
+"""The shop's state machine: decode a command, expire overdue orders, run the command and encode its result.
 
-Owns nothing: every byte the shop keeps is in the replicated state (``keys`` has the layout). Arbitrary bytes are
-answered with a result; no command raises. There is no clock, randomness, float, set order or ``hash()`` in what
-``apply`` runs; ``tests/unit/shop_sm/test_determinism.py`` reads the sources for it.
+All data lives in the replicated state; ``model.keys`` describes the layout. Any payload gets a result, and no command
+raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set order or ``hash()``.
+``tests/unit/shop_sm/test_determinism.py`` checks the source code for these.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from .handlers.invariants import find_violations
 from .handlers.queries import answer
 from .limits import BATCH_COMMANDS_MAX, EXPIRED_PER_COMMAND_MAX, SWEEP_MAX
 from .model import keys
-from .model.context import Moment, moment_of
+from .model.context import CommandContext, load_context
 from .model.validation import identifier_refusal, is_identifier
 from .order_status import Action
 from .queries import decode_query
@@ -75,7 +75,10 @@ MALFORMED = encode_result(Malformed())
 
 
 class Shop(StateMachine):
-    """Products, stock, customers, orders and payments; see ``commands``, ``results``, ``queries``, ``answers``."""
+    """The state machine for products, stock, customers, orders and payments.
+
+    Its messages are defined in ``commands``, ``results``, ``queries`` and ``answers``.
+    """
 
     def apply(self, state: State, command: LogCommand) -> bytes:
         if command.is_from_first_release:
@@ -85,21 +88,21 @@ class Shop(StateMachine):
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
-        moment = moment_of(state, command.time_ms)
+        moment = load_context(state, command.time_ms)
         expire_orders(state, moment, EXPIRED_PER_COMMAND_MAX)
         result = run(state, wanted, moment)
-        moment.keep(state)
+        moment.save(state)
         return encode_result(result)
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        """Answers a query; bytes that are none raise ``msgspec.DecodeError``, which goes back to the one who asked."""
+        """Answer a query. An invalid request raises ``msgspec.DecodeError``, which replog reports to the client."""
         return encode_answer(answer(view, decode_query(request)))
 
     def violations(self, view: StateView) -> Iterable[str]:
         return find_violations(view)
 
 
-def run(state: State, command: Command, moment: Moment) -> Result:
+def run(state: State, command: Command, moment: CommandContext) -> Result:
     if isinstance(command, Batch):
         return run_batch(state, command, moment)
     if isinstance(command, Once):
@@ -107,13 +110,13 @@ def run(state: State, command: Command, moment: Moment) -> Result:
     return run_single(state, command, moment)
 
 
-def run_batch(state: State, batch: Batch, moment: Moment) -> Result:
+def run_batch(state: State, batch: Batch, moment: CommandContext) -> Result:
     if not 0 < len(batch.commands) <= BATCH_COMMANDS_MAX:
         return InvalidField("commands", f"a batch holds 1 to {BATCH_COMMANDS_MAX}")
     return BatchDone([run_single(state, command, moment) for command in batch.commands])
 
 
-def run_single(state: State, command: SingleCommand, moment: Moment) -> SingleResult:
+def run_single(state: State, command: SingleCommand, moment: CommandContext) -> SingleResult:
     match command:
         case PlaceOrder():
             return orders.place_order(state, command, moment)
@@ -166,7 +169,7 @@ def run_single(state: State, command: SingleCommand, moment: Moment) -> SingleRe
             assert_never(command)
 
 
-def mark_read(state: State, command: MarkRead, moment: Moment) -> SingleResult:
+def mark_read(state: State, command: MarkRead, moment: CommandContext) -> SingleResult:
     if not is_identifier(command.reader):
         return identifier_refusal("reader")
     key = keys.READER + command.reader.encode()
@@ -177,7 +180,7 @@ def mark_read(state: State, command: MarkRead, moment: Moment) -> SingleResult:
     return ReadMarked(command.reader, command.event)
 
 
-def expire(state: State, orders_max: int, moment: Moment) -> SingleResult:
+def expire(state: State, orders_max: int, moment: CommandContext) -> SingleResult:
     if not 0 < orders_max <= SWEEP_MAX:
         return InvalidField("orders_max", f"must be 1 to {SWEEP_MAX}")
     count = expire_orders(state, moment, orders_max)

@@ -1,8 +1,8 @@
-"""What simulated clients ask of the shop: ``replog sim --state-machine shop_sm:Shop``.
+"""The shop's workload for the simulator: ``replog sim --state-machine shop_sm:Shop``.
 
-Satisfies ``replog.sim``'s ``Workload``. Everything about an order follows from its client and number, so any client can
-pay, ship or cancel any other's order without having seen it, and payments are mostly of the right amount. No two
-commands are equal: each carries its client and number in some id.
+Implements ``replog.sim.Workload``. An order's content is derived from its client and sequence number, so any client can
+pay, ship or cancel another's order without reading it, and most payments have the right amount. All commands are
+distinct, because each includes its client and sequence number in an ID.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ PAY_WITHIN_MS = 1_500
 
 
 class ShopWorkload:
-    """A few products and customers, and every command there is."""
+    """A simulator workload that sends a mix of shop commands for a few products and customers."""
 
     name = "shop"
 
@@ -81,7 +81,7 @@ class ShopWorkload:
         return encode_query(some_query(random, client))
 
     def choose(self, random: random_module.Random, client: int, number: int) -> Command:
-        """The client's opening, then an order every other time and something about an older one in between."""
+        """Choose a client's next command: setup first, then new orders alternating with actions on older ones."""
         if number <= OPENING:
             return Batch([*opening(client, number)])
         if number % 2:
@@ -105,13 +105,13 @@ class ShopWorkload:
 
 
 def opening(client: int, number: int) -> list[SingleCommand]:
-    """A customer for the client, each product with goods of its own delivery, and a feed of what happens."""
+    """Return a client's setup commands: register its customer, enable the change feed and stock one product."""
     customer = RegisterCustomer(customer_of(client), f"Customer {client}")
     return [customer, OpenFeed(), *goods(SKUS[number % len(SKUS)], client, number)]
 
 
 def on_the_web(random: random_module.Random, client: int, number: int, older: PlaceOrder) -> Command:
-    """What pages ask for: carts, check-outs, parts of orders cancelled, all as requests that may come twice."""
+    """Return a random web request, such as a cart change or checkout, wrapped in an idempotency key."""
     customer, part = customer_of(client), f"part-{client}-{number % 3}"
     order = CheckOut(f"w-{client}-{number}", customer, [Wanted("tea", 3), Wanted("cup", 1)], -1, 1, PAY_WITHIN_MS)
     commands: list[SingleCommand] = [
@@ -140,7 +140,7 @@ def customer_of(client: int) -> str:
 
 
 def order_of(client: int, number: int) -> PlaceOrder:
-    """The client's order of that number: one to three lines that follow from both."""
+    """Return the order, of one to three lines, that is derived from ``client`` and ``number``."""
     first = client + number
     skus = [SKUS[(first + offset) % len(SKUS)] for offset in range(1 + number % 3)]
     lines = [Wanted(sku, 1 + (number + offset) % 4) for offset, sku in enumerate(skus)]
@@ -173,5 +173,5 @@ def some_query(random: random_module.Random, client: int) -> Query:
 
 
 def sim_workload() -> ShopWorkload:
-    """What ``replog sim`` asks this package for."""
+    """Return the shop's simulator workload. ``replog sim`` looks up this function by name."""
     return ShopWorkload()

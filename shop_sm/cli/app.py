@@ -1,4 +1,4 @@
-"""Which words the ``shop`` command has. Each word's module is imported only when it is said."""
+"""The command tree of the ``shop`` CLI. A subcommand's module is imported only when that subcommand is used."""
 
 from __future__ import annotations
 
@@ -9,36 +9,37 @@ import cyclopts
 from replog.cli_kit import add_command, new_app, run
 
 GROUPS = {
-    "product": ("The catalogue.", {"put": "Add or change a product.", "list": "List products.",
-                                   "show": "Show one product.", "withdraw": "Take no new orders for a product."}),
-    "stock": ("Goods on hand.", {"adjust": "Book goods received or lost.", "low": "List what to order again."}),
-    "customer": ("Customers.", {"add": "Register a customer.", "show": "Show one customer.",
-                                "password": "Change a password, and log out everywhere."}),
-    "order": ("Orders.", {"place": "Place an order.", "pay": "Pay an order in full.", "ship": "Record that it left.",
-                          "deliver": "Record that it arrived.", "cancel": "Cancel it; its goods return to stock.",
-                          "return": "Take back goods that had left.",
-                          "refund": "Record that its money went back.", "show": "Show one order.",
-                          "list": "List orders of a customer or at a status.",
-                          "expire": "Close orders that nobody paid in time."}),
+    "product": ("Manage the catalogue.", {"put": "Add or change a product.", "list": "List products.",
+                                          "show": "Show one product.", "withdraw": "Stop selling a product."}),
+    "stock": ("Manage stock.", {"adjust": "Record goods received or lost.", "low": "List products with low stock."}),
+    "customer": ("Manage customers.", {"add": "Register a customer.", "show": "Show one customer.",
+                                       "password": "Change a password and end all sessions."}),
+    "order": ("Manage orders.", {"place": "Place an order.", "pay": "Pay an order in full.",
+                                 "ship": "Mark an order as shipped.", "deliver": "Mark an order as delivered.",
+                                 "cancel": "Cancel an order and restock its goods.",
+                                 "return": "Record a return of shipped goods.",
+                                 "refund": "Record a refund.", "show": "Show one order.",
+                                 "list": "List orders by customer, status or refund due.",
+                                 "expire": "Expire orders that were not paid in time."}),
 }  # fmt: skip
 WORDS = {
-    "totals": "Orders, units and revenue, whole or by day.",
-    "load": "Load CDNOW's orders from a file; safe to interrupt and repeat.",
-    "audit": "Check every record on every replica, and compare them.",
-    "dev": "A whole shop on this machine: replicas, web processes and a catalogue.",
+    "totals": "Show orders, units and revenue, in total or by day.",
+    "load": "Load CDNOW orders from a file; safe to interrupt and repeat.",
+    "audit": "Check every record on every replica, and compare the replicas.",
+    "dev": "Run a complete shop locally: replicas, web processes and a catalogue.",
     "serve": "Serve the shop's pages and its HTTP API.",
-    "webhooks": "Send each event of the shop to a URL, signed.",
-    "demo": "Three real replicas, real orders, and the leader killed in the middle.",
+    "webhooks": "Send the shop's events to a URL as signed webhooks.",
+    "demo": "Load real orders into three replicas while killing the leader.",
     "completion": "Print a shell's completion script.",
 }
 
 
 def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
-    """The whole command tree; of the commands' modules only those are imported that ``tokens`` name."""
+    """Build the command tree, importing only the modules of the subcommands named in ``tokens``."""
     app = new_app(
         "shop",
-        "A web shop on replog: products, stock, customers, orders and payments, the same on every replica.\n\n"
-        "Begin with `replog dev --state-machine shop_sm:Shop`, or with `shop demo`.",
+        "A web shop built on replog, with replicated products, stock, customers, orders and payments.\n\n"
+        "To get started, run `replog dev --state-machine shop_sm:Shop` or `shop demo`.",
         version=_version,
     )
     for group, (summary, commands) in GROUPS.items():
@@ -58,5 +59,5 @@ def _version() -> str:
 
 
 def command(tokens: Sequence[str]) -> int:
-    """The ``shop`` command; returns its exit code."""
+    """Run the ``shop`` command and return its exit code."""
     return run(build_app(tokens), tokens)

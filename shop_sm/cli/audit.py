@@ -1,4 +1,4 @@
-"""``shop audit``: every record on every replica against the shop's invariants, and the replicas against each other."""
+"""``shop audit``: check each replica's records against the shop's invariants, and compare the replicas."""
 
 from __future__ import annotations
 
@@ -30,13 +30,14 @@ _PAUSE_S = 0.2
 
 
 def audit(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> int:
-    """Check every record on every replica, and compare the replicas that stand at one slot.
+    """Check every record on every replica, and compare the replicas that have applied the same slot.
 
-    Only stale reads are used, so nothing else waits.
+    The audit uses only stale reads, so it does not block other clients. On a busy shop the replicas may be at different
+    slots. They are then checked but not compared.
 
-    A violation, or two replicas that differ, ends with exit code 1, a replica that can't be reached with 3.
+    Exits with code 1 if a record is invalid or two replicas differ, and with code 3 if a replica is unreachable.
 
-    On a shop that never rests replicas may stand at different slots: then each is checked and they are not compared.
+    Example: `shop audit --json`
     """
     outcome = anyio.run(audit_all, endpoints, timeout, backend="trio")
     if json:
@@ -48,12 +49,10 @@ def audit(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json
 
 @attrs.frozen
 class Outcome:
-    """What the audits of all replicas came to.
+    """The combined result of auditing all replicas.
 
-    Parameters
-    ----------
-    unreachable
-        addresses of members that were not audited, and why.
+    Attributes:
+        unreachable: The error for each member that could not be audited, by address.
     """
 
     audits: list[ReplicaAudit]
@@ -61,25 +60,25 @@ class Outcome:
     unreachable: dict[str, str]
 
     @property
-    def is_sound(self) -> bool:
+    def is_consistent(self) -> bool:
         return not self.disagreements and not any(audit.violations for audit in self.audits)
 
     @property
     def exit_code(self) -> ExitCode:
-        """What was found weighs more than what was not looked at."""
-        if not self.is_sound:
+        """The command's exit code. A violation takes precedence over an unreachable replica."""
+        if not self.is_consistent:
             return ExitCode.BUG
         return ExitCode.UNREACHABLE if self.unreachable else ExitCode.OK
 
     @property
     def slot(self) -> int | None:
-        """Where all audited replicas stand, or None if they stand at different slots."""
+        """The slot that all audited replicas have applied, or None if their slots differ."""
         slots = {audit.applied_through for audit in self.audits}
         return slots.pop() if len(slots) == 1 else None
 
     def fields(self) -> dict[str, object]:
         return {
-            "ok": self.is_sound,
+            "ok": self.is_consistent,
             "slot": self.slot,
             "replicas": [
                 {
@@ -106,7 +105,7 @@ class Outcome:
         print_table(table)
         for sentence in [*self.disagreements, *(s for audit in self.audits for s in audit.violations)]:
             print_text(("violation:", "bold red"), f" {sentence}")
-        if self.is_sound:
+        if self.is_consistent:
             print_text(self._verdict())
         for address, problem in self.unreachable.items():
             note(f"not audited: {address} ({problem})")
@@ -122,16 +121,19 @@ class Outcome:
 
 
 async def audit_all(endpoints: Sequence[str], timeout_s: float) -> Outcome:
-    """Audit all replicas at once, again while they stand at different slots. Raises ``Unavailable`` if none answers.
+    """Audit all replicas concurrently, and repeat a few times if they are at different slots.
 
-    Parameters
-    ----------
-    endpoints: where the members are asked for; one is enough.
+    Args:
+        endpoints: Addresses from which to read the membership. One is enough.
+        timeout_s: The timeout of each request.
+
+    Raises:
+        Unavailable: No replica responded.
     """
     replicas, silent = await all_replicas(endpoints, timeout_s)
     outcome = await _audit_once(replicas, silent)
     for _ in range(ROUNDS_MAX - 1):
-        if outcome.slot is not None or not outcome.is_sound or len(outcome.audits) < 2:
+        if outcome.slot is not None or not outcome.is_consistent or len(outcome.audits) < 2:
             break
         await anyio.sleep(_PAUSE_S)
         outcome = await _audit_once(replicas, silent)

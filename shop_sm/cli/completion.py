@@ -1,4 +1,4 @@
-"""``shop completion``: what a shell needs to complete commands, options and their values."""
+"""``shop completion``: print a shell completion script."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from replog.cli_kit import Shell, print_completion
 
 
 def completion(shell: Shell, /) -> None:
-    """Print the completion script of a shell on stdout, and how to install it on stderr.
+    """Print a shell's completion script on stdout, and installation instructions on stderr.
 
-    Parameters
-    ----------
-    shell
-        Which shell it is for.
+    Example: `shop completion bash`
+
+    Args:
+        shell: The shell to generate the script for.
     """
     from .app import build_app
 

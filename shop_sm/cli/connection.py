@@ -1,4 +1,4 @@
-"""From a command's options to an open shop: one event loop, one client, one call."""
+"""Helpers that connect a CLI command to the shop or to individual replicas."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator
 
 
 def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopClient], Awaitable[Outcome]]) -> Outcome:
-    """Runs ``act`` with an open shop and waits for it."""
+    """Connect to the shop, run ``act`` in a new event loop and return its result."""
 
     async def run() -> Outcome:
         async with open_shop(endpoints, timeout_s) as shop:
@@ -35,12 +35,12 @@ def with_shop(endpoints: Sequence[str], timeout_s: float, act: Callable[[ShopCli
 
 
 async def collect(items: AsyncGenerator[Outcome, None], limit: int) -> tuple[list[Outcome], bool]:
-    """The first ``limit`` of a paged list, and whether there are more.
+    """Return the first ``limit`` items of a paged listing, and whether there are more.
 
-    Raises ``ConfigError`` for no limit at all, and for what can't be listed.
+    Raises ``ConfigError`` if ``limit`` is less than 1 or the shop rejects the query.
     """
     if limit < 1:
-        raise ConfigError(f"--limit is {limit}; write 1 or more")
+        raise ConfigError(f"--limit must be 1 or more, not {limit}")
     found: list[Outcome] = []
     async with aclosing(items):
         try:
@@ -54,7 +54,7 @@ async def collect(items: AsyncGenerator[Outcome, None], limit: int) -> tuple[lis
 
 
 class LogReplica:
-    """Stale reads of one replica, and of no other however slow it is; satisfies ``auditing.ReplicaReader``."""
+    """Sends stale reads to one replica and never fails over. Implements ``tools.replica_audit.ReplicaReader``."""
 
     def __init__(self, address: str, name: str, timeout_s: float) -> None:
         self.name = name
@@ -62,15 +62,15 @@ class LogReplica:
         self._timeout_s = timeout_s
 
     async def read(self, request: bytes) -> tuple[bytes, int]:
-        """The answer, and the slot the replica had applied through when it gave it. Raises ``Unavailable``."""
+        """Run a query and return the reply with the replica's last applied slot. Raises ``Unavailable``."""
         answer = await replog.ask_query(self.address, request, timeout=self._timeout_s)
         return answer.reply, answer.applied_through
 
 
 async def all_replicas(endpoints: Sequence[str], timeout_s: float) -> tuple[list[LogReplica], dict[str, str]]:
-    """Those of the cluster's members that answer, whichever of them are named, and why the others do not, by address.
+    """Discover all members through ``endpoints``. Return the reachable ones, and an error by address for the others.
 
-    Witnesses are left out: they have no state. Raises ``Unavailable`` if nobody answers.
+    Witnesses are omitted, because they have no state. Raises ``Unavailable`` if no node responds.
     """
     from replog.client import ask_cluster
 
@@ -81,5 +81,5 @@ async def all_replicas(endpoints: Sequence[str], timeout_s: float) -> tuple[list
     silent = [name for name in names if name not in found]
     return (
         [LogReplica(found[name], name, timeout_s) for name in names if name in found],
-        {newest.members.get(name, name): f"{name} does not answer; `replog status` says why" for name in silent},
+        {newest.members.get(name, name): f"{name} does not answer; run `replog status`" for name in silent},
     )

@@ -1,4 +1,4 @@
-"""``shop customer``."""
+"""``shop customer``: register and show customers, and change their passwords."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replog.errors import ConfigError
 from shop_sm.answers import CustomerAnswer, LoginAnswer, NotFound
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
-from shop_sm.model.validation import one_name, one_spelling
+from shop_sm.model.validation import normalize_name, normalize_text
 from shop_sm.queries import LoginQuery
 from shop_sm.results import CustomerDiffers, Refusal, SingleResult, UnknownCustomer
 
@@ -36,22 +36,19 @@ def add_customer(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Register a customer; with a password she can log in on the web.
+    """Register a customer. A customer with a password can log in to the web shop.
 
-    Parameters
-    ----------
-    customer
-        an id, 1 to 64 letters, digits and . _ ~ : @ + -, a letter or a digit first.
-    name
-        unique in the shop, and stored as it is seen: without characters that show nothing.
-    password_file
-        its first line is the password; only a hash of it leaves this machine. /dev/stdin is standard input.
-    merchant
-        may do everything on the web: products, stock, everybody's orders.
+    Example: `shop customer add c-1 --name Ann`
+
+    Args:
+        customer: The customer ID: 1 to 64 letters, digits and . _ ~ : @ + -, starting with a letter or digit.
+        name: A name that is unique in the shop. Invisible characters are removed.
+        password_file: A file whose first line is the password, or /dev/stdin. Only a hash is sent to the cluster.
+        merchant: Allow this customer to manage products, stock and all orders in the web shop.
     """
     if merchant and password_file is None:
-        raise ConfigError("--merchant is for the web, so it needs a --password-file")
-    name = one_name(name)
+        raise ConfigError("--merchant needs a --password-file, because a merchant logs in to the web shop")
+    name = normalize_name(name)
     if password_file is None:
         result = with_shop(endpoints, timeout, lambda shop: shop.run(RegisterCustomer(customer, name)))
     else:
@@ -61,12 +58,12 @@ def add_customer(
     sentence = f"{customer} is registered as {name}"
     code = present(result, sentence, is_refused=isinstance(result, Refusal), as_json=json)
     if isinstance(result, CustomerDiffers) and result.name == name:
-        note(f"with another password or role; `shop customer password {customer}` changes the password")
+        note(f"the existing password or role differs; `shop customer password {customer}` changes the password")
     return code
 
 
 async def sign_up(shop: ShopClient, command: SignUp, password: str) -> SingleResult:
-    """Who has a login already keeps it, so one that is not what was asked for is told as another customer."""
+    """Register a login. If one exists with a different password or role, keep it and return ``CustomerDiffers``."""
     result = await shop.run(command)
     login = await shop.ask(LoginQuery(command.customer))
     if (
@@ -75,7 +72,7 @@ async def sign_up(shop: ShopClient, command: SignUp, password: str) -> SingleRes
         or login.password_hash == command.password_hash
     ):
         return result
-    is_same = login.is_merchant == command.is_merchant and fits(login.password_hash, password)
+    is_same = login.is_merchant == command.is_merchant and password_matches(login.password_hash, password)
     return result if is_same else CustomerDiffers(command.customer, command.name)
 
 
@@ -87,34 +84,33 @@ def password_customer(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Change the password of a customer who can log in, and log her out everywhere.
+    """Change a customer's password and end all of the customer's login sessions.
 
-    Parameters
-    ----------
-    customer
-        her id.
-    password_file
-        its first line is the password; only a hash of it leaves this machine. /dev/stdin is standard input.
+    Example: `shop customer password c-1 --password-file password.txt`
+
+    Args:
+        customer: The ID of a customer who already has a password.
+        password_file: A file whose first line is the password, or /dev/stdin. Only a hash is sent to the cluster.
     """
     command = ChangeLogin(customer, hasher().hash(read_password(password_file)))
     result = with_shop(endpoints, timeout, lambda shop: shop.run(command))
     sentence = f"{customer} has a new password, and is logged out everywhere"
     code = present(result, sentence, is_refused=isinstance(result, Refusal), as_json=json)
     if isinstance(result, UnknownCustomer):
-        note("if she is one without a password, `shop customer add` with --password-file gives her the first")
+        note("to set a customer's first password, run `shop customer add` with --password-file")
     return code
 
 
 def hasher() -> PasswordHasher:
-    """Raises ``ConfigError`` if there is nothing that makes hashes."""
+    """Return an Argon2 password hasher. Raises ``ConfigError`` if argon2-cffi is not installed."""
     try:
         from argon2 import PasswordHasher
     except ModuleNotFoundError:
-        raise ConfigError("argon2-cffi is not installed; pip install 'replog[web]' brings what the web needs") from None
+        raise ConfigError("argon2-cffi is not installed; run: pip install 'replog[web]'") from None
     return PasswordHasher()
 
 
-def fits(password_hash: str, password: str) -> bool:
+def password_matches(password_hash: str, password: str) -> bool:
     from argon2.exceptions import InvalidHashError, VerificationError
 
     try:
@@ -124,7 +120,7 @@ def fits(password_hash: str, password: str) -> bool:
 
 
 def read_password(path: Path) -> str:
-    """Raises ``ConfigError`` if there is no password in the file."""
+    """Read a password from a file's first line. Raises ``ConfigError`` if it is unreadable or has a bad length."""
     try:
         text = path.read_text("utf-8")
     except (OSError, UnicodeDecodeError) as error:
@@ -132,9 +128,9 @@ def read_password(path: Path) -> str:
     password = text.partition("\n")[0]
     if not PASSWORD_CHARS_MIN <= len(password) <= PASSWORD_CHARS_MAX:
         raise ConfigError(
-            f"--password-file {path}: a password has {PASSWORD_CHARS_MIN} to {PASSWORD_CHARS_MAX} characters"
+            f"--password-file {path}: the password must have {PASSWORD_CHARS_MIN} to {PASSWORD_CHARS_MAX} characters"
         )
-    return one_spelling(password)
+    return normalize_text(password)
 
 
 def show_customer(
@@ -145,11 +141,18 @@ def show_customer(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Show a customer by id, or by exact name with --name."""
+    """Show a customer, found by ID or by exact name.
+
+    Example: `shop customer show --name Ann`
+
+    Args:
+        customer: The customer ID.
+        name: The name to look up if no ID is given.
+    """
 
     async def find(shop: ShopClient) -> CustomerAnswer | NotFound:
         found = await shop.customer(customer, name=name)
-        return await shop.customer(name=one_name(name)) if name and isinstance(found, NotFound) else found
+        return await shop.customer(name=normalize_name(name)) if name and isinstance(found, NotFound) else found
 
     answer = with_shop(endpoints, timeout, find)
     sentence = ""

@@ -1,10 +1,11 @@
-"""``shop demo``: real orders through three real replicas, the leader killed in the middle, and the sums checked.
+"""``shop demo``: load real orders into three replicas, kill the leader meanwhile, and verify the totals.
 
-It is a demonstration and a check in one: it ends with 0 only if every replica shows every order, to the cent, and all
-replicas show the same state. The gap is what a client sees: the longest time without an answered order around a kill.
+The command exits with code 0 only if every replica has the exact totals and all replicas have the same state digest.
+The reported gap is the failover time that a client sees: the longest time without an acknowledged order around a kill.
 
-The load waits at each kill until the replica killed before is back, so that every kill meets a whole cluster that is
-under load; without that five thousand orders a second are done before a second kill. The wait is in no figure.
+Before each kill, the load pauses until the previously killed replica is back, so that every kill hits a complete
+cluster
+under load. At 5,000 orders per second the load would otherwise finish first. Rates and gaps exclude these pauses.
 """
 
 from __future__ import annotations
@@ -45,37 +46,36 @@ if TYPE_CHECKING:
 
 REPLICAS = 3
 DOWN_S = 0.5
-"""How long a killed leader stays away before it is started again."""
+"""How long a killed leader stays down before it is restarted."""
 ORDERS_PER_KILL = 1_000
-"""So many lie between two kills at least; fewer would all be under way at once, and a kill would meet no load."""
+"""Minimum orders between two kills. With fewer, all would already be in flight, and the kill would hit no load."""
 _STATE_MACHINE = "shop_sm:Shop"
 _SETTLE_TIMEOUT_S = 20.0
 _TIMEOUT_S = 10.0
-_LOOK_AGAIN_S = 0.05
+_POLL_INTERVAL_S = 0.05
 
 
 def demo(
     *,
     file: Path | None = None,
-    kills: Annotated[WholeNumber, Parameter(help="How often the leader is killed on the way.")] = 1,
+    kills: Annotated[WholeNumber, Parameter(help="How many times to kill the leader during the load.")] = 1,
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
     json: AsJson = False,
 ) -> int:
-    """Run a shop on three replicas, kill its leader in the middle, and check every sum.
+    """Load orders into three replicas, kill the leader meanwhile, and verify the totals.
 
-    Parameters
-    ----------
-    file
-        CDNOW's master or sample file; the sample of 6,919 orders that comes with this program if left out.
-    data_dir
-        keeps the replicas' data and logs; a temporary folder, deleted on exit, if left out.
+    Example: `shop demo --kills 3`
+
+    Args:
+        file: A CDNOW master or sample file. Defaults to the bundled sample of 6,919 orders.
+        data_dir: The directory for the replicas' data and logs. Defaults to a temporary one that is deleted on exit.
     """
     if kills < 0:
-        raise ConfigError(f"--kills is {kills}; write 0 or more")
+        raise ConfigError(f"--kills must be 0 or more, not {kills}")
     imported = read_import(file)
     kills_max = max(0, len(imported.purchases) // ORDERS_PER_KILL - 1)
     if kills > kills_max:
-        raise ConfigError(f"--kills is {kills}; the orders of this file are enough for {kills_max}")
+        raise ConfigError(f"--kills must be at most {kills_max} for a file with this many orders, not {kills}")
     outcome = trio.run(Demo(imported, kills).run, data_dir)
     if json:
         print_json(outcome.fields())
@@ -85,8 +85,8 @@ def demo(
 
 
 @attrs.frozen
-class Shown:
-    """What one replica shows at the end."""
+class ReplicaSummary:
+    """One replica's slot, state digest and totals at the end of the demo."""
 
     node: str
     slot: int
@@ -96,18 +96,15 @@ class Shown:
 
 @attrs.frozen
 class Outcome:
-    """What came of a demonstration.
+    """The result of a demo run.
 
-    Parameters
-    ----------
-    known
-        what the file itself sums to.
-    gaps_ms
-        for each kill, how long no order was answered.
+    Attributes:
+        known: The totals computed from the input file.
+        gaps_ms: For each kill, the longest time without an acknowledged order.
     """
 
     known: KnownTotals
-    shown: list[Shown]
+    summaries: list[ReplicaSummary]
     gaps_ms: list[float]
     orders_per_s: float
     seconds: float
@@ -115,9 +112,9 @@ class Outcome:
     @property
     def is_right(self) -> bool:
         return (
-            len(self.shown) == REPLICAS
-            and all(one.totals == self.known for one in self.shown)
-            and len({(one.slot, one.digest) for one in self.shown}) == 1
+            len(self.summaries) == REPLICAS
+            and all(one.totals == self.known for one in self.summaries)
+            and len({(one.slot, one.digest) for one in self.summaries}) == 1
         )
 
     @property
@@ -125,15 +122,15 @@ class Outcome:
         return max(self.gaps_ms, default=None)
 
     def fields(self) -> dict[str, object]:
-        """The least that any replica shows, so that no number here is better than the worst replica's."""
-        totals = [one.totals for one in self.shown]
+        """Return the JSON report. Each total is the minimum over all replicas, so it reflects the worst one."""
+        totals = [one.totals for one in self.summaries]
         return {
             "ok": self.is_right,
             "orders": min((one.orders for one in totals), default=0),
             "customers": min((one.customers for one in totals), default=0),
             "units": min((one.units for one in totals), default=0),
             "revenue_minor": min((one.revenue_minor for one in totals), default=0),
-            "digests": {one.node: one.digest for one in self.shown},
+            "digests": {one.node: one.digest for one in self.summaries},
             "leader_kills": len(self.gaps_ms),
             "failover_ms": self.failover_ms,
             "gaps_ms": self.gaps_ms,
@@ -145,7 +142,7 @@ class Outcome:
         numbers = ("ORDERS", "CUSTOMERS", "UNITS", "REVENUE", "SLOT")
         table = new_table("", *numbers, "DIGEST", right=numbers)
         table.add_row("known", *_cells(self.known), "", "")
-        for one in self.shown:
+        for one in self.summaries:
             table.add_row(one.node, *_cells(one.totals), f"{one.slot:,}", f"{one.digest[:8]}..")
         print_table(table)
         rate = f"{self.orders_per_s:,.0f} orders/s, each placed and paid, durable on a quorum"
@@ -157,7 +154,7 @@ class Outcome:
         if self.is_right:
             print_text(("right:", "bold green"), " every replica agrees, to the cent")
         else:
-            print_text(("wrong:", "bold red"), " the replicas do not show what the file sums to, or not the same")
+            print_text(("wrong:", "bold red"), " the replicas differ from the file's totals or from each other")
 
 
 def _cells(totals: KnownTotals) -> tuple[str, str, str, str]:
@@ -170,7 +167,7 @@ def _cells(totals: KnownTotals) -> tuple[str, str, str, str]:
 
 
 class PacedLog:
-    """The log as the load sees it: while it is held nothing more is sent, and what is under way is still answered."""
+    """A replog client wrapper that can pause new submissions. Commands already in flight still complete."""
 
     def __init__(self, log: LogClient) -> None:
         self._log = log
@@ -193,7 +190,7 @@ class PacedLog:
 
 
 class Demo:
-    """One demonstration."""
+    """One run of the demo: loads the orders, kills leaders and collects the results."""
 
     def __init__(self, imported: Import, kills: int) -> None:
         self._import = imported
@@ -209,7 +206,7 @@ class Demo:
         self._leader = ""
 
     async def run(self, data_dir: Path | None) -> Outcome:
-        """Raises ``Unavailable`` if the replicas do not come up, or do not come to rest at the end."""
+        """Run the demo. Raises ``Unavailable`` if the replicas do not start or do not converge at the end."""
         from replog import local_cluster
 
         async with local_cluster(replicas=REPLICAS, state_machine=_STATE_MACHINE, data_dir=data_dir) as cluster:
@@ -229,10 +226,10 @@ class Demo:
                     await loader.load()
             seconds = trio.current_time() - begun_s
             loading_s = self._answered_at_s - self._first_at_s - self._held_s
-            shown = await self._settled(cluster)
+            summaries = await self._settled(cluster)
         return Outcome(
             totals_of(self._import.purchases),
-            shown,
+            summaries,
             self._gaps_ms,
             self._total / loading_s if loading_s else 0.0,
             seconds,
@@ -277,7 +274,7 @@ class Demo:
             await self._kill_leader(cluster, log, self._kill_at[number] if number < len(self._kill_at) else None)
 
     async def _kill_leader(self, cluster: LocalCluster, log: PacedLog, next_kill_at: int | None) -> None:
-        """SIGKILL to whoever leads, and the longest silence until orders are answered again."""
+        """Kill the leader with SIGKILL, measure the longest gap between acknowledged orders, and restart it."""
         killed = await cluster.leader()
         self._next_kill_at = next_kill_at
         self._end_hold(log)
@@ -286,40 +283,41 @@ class Demo:
         done_before = self._done
         cluster.kill(killed)
         self._leader = await cluster.leader()
-        # At the next kill the load is held; orders were answered then, for more lie between two than are under way.
+        # The load pauses at next_kill_at, so do not wait beyond it. Kills are further apart than the number of orders
+        # in flight, so some orders have been acknowledged by then.
         await self._wait_until_done(min(self._done + 1, next_kill_at or self._total))
         await trio.sleep(DOWN_S)
         gap_ms = round(self._worst_gap_s * 1000, 1)
         self._gaps_ms.append(gap_ms)
         note(f"killed {killed} at order {done_before:,}: {self._leader} took over, {gap_ms:.0f} ms without an answer")
         await cluster.start(killed)
-        note(f"started {killed} again on its directory")
+        note(f"restarted {killed} from its data directory")
 
     def _end_hold(self, log: PacedLog) -> None:
-        """The silence so far was ours, and is no gap."""
+        """Resume the load, and exclude the deliberate pause from the measured gap and rate."""
         now_s = trio.current_time()
         self._held_s += now_s - self._answered_at_s
         self._answered_at_s = now_s
         log.release()
 
     async def _wait_until_done(self, orders: int) -> None:
-        while self._done < min(orders, self._total):  # noqa: ASYNC110 - a millisecond late is early enough
+        while self._done < min(orders, self._total):  # noqa: ASYNC110 - polling every millisecond is precise enough
             await trio.sleep(0.001)
 
     # --- the end ---
 
-    async def _settled(self, cluster: LocalCluster) -> list[Shown]:
-        """What every replica shows once all stand at one slot. Raises ``Unavailable`` if they do not get there."""
+    async def _settled(self, cluster: LocalCluster) -> list[ReplicaSummary]:
+        """Wait until all replicas are at the same slot and return their summaries. Raises ``Unavailable``."""
         with trio.move_on_after(_SETTLE_TIMEOUT_S):
             while True:
-                shown = [await self._shown(cluster, name) for name in cluster.nodes]
-                if len({one.slot for one in shown}) == 1:
-                    return shown
-                await trio.sleep(_LOOK_AGAIN_S)
-        raise Unavailable(f"the replicas stand at different slots after {_SETTLE_TIMEOUT_S:.0f} s")
+                summaries = [await self._summarise_replica(cluster, name) for name in cluster.nodes]
+                if len({one.slot for one in summaries}) == 1:
+                    return summaries
+                await trio.sleep(_POLL_INTERVAL_S)
+        raise Unavailable(f"the replicas are still at different slots after {_SETTLE_TIMEOUT_S:.0f} s")
 
-    async def _shown(self, cluster: LocalCluster, name: str) -> Shown:
-        """What one replica shows; asked until it is there, since a client goes to another one in the meantime."""
+    async def _summarise_replica(self, cluster: LocalCluster, name: str) -> ReplicaSummary:
+        """Read one replica's totals and digest. Retry if the client failed over or the slot changed meanwhile."""
         from replog import connect
 
         while True:
@@ -330,9 +328,9 @@ class Demo:
                 after = await log.status(timeout=_TIMEOUT_S)
             if (name, before.applied_through) == (after.node, after.applied_through) and before.node == name:
                 break
-            await trio.sleep(_LOOK_AGAIN_S)
+            await trio.sleep(_POLL_INTERVAL_S)
         rows = totals.currencies
-        return Shown(
+        return ReplicaSummary(
             name,
             after.applied_through,
             after.digest,

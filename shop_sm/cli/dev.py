@@ -1,7 +1,7 @@
-"""``shop dev``: a whole shop on this machine with one command: replicas, web processes and a catalogue.
+"""``shop dev``: run a complete shop locally, with replicas, web processes and a catalogue.
 
-The web processes share one port: the kernel gives each connection to one of those that live. What ends is started
-again, so that a replica, the leader or a web process can be killed while somebody shops.
+The web processes share one port, and the kernel distributes connections among them. Processes that exit are
+restarted, so any replica or web process can be killed while the shop is in use.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from replog import LocalCluster
 
 RESTART_AFTER_S = 2.0
-LOOK_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 0.5
 MERCHANT, PASSWORD = "merchant", "tea-and-clay"
 
 
@@ -39,20 +39,16 @@ def dev(
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
     tls: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
 ) -> None:
-    """Start a whole shop on this machine, and show it live until Ctrl-C.
+    """Run a complete shop on this machine and show its processes until Ctrl-C.
 
-    Parameters
-    ----------
-    replicas
-        How many; five survive the loss of two.
-    web
-        How many web processes, all at one address.
-    port
-        Where the shop is.
-    data_dir
-        Keeps the shop from one time to the next; a temporary folder, deleted on exit, if left out.
-    tls
-        Let the replicas speak TLS, with each other and with the web processes.
+    Example: `shop dev --replicas 3 --port 8000`
+
+    Args:
+        replicas: The number of replicas. Five tolerate the loss of two.
+        web: The number of web processes, which share one port.
+        port: The HTTP port of the shop.
+        data_dir: The directory that stores the shop between runs. Defaults to a temporary one that is deleted on exit.
+        tls: Use TLS between the replicas, and between web processes and replicas.
     """
     import trio
 
@@ -61,16 +57,15 @@ def dev(
     try:
         from shop_sm.web.server import listening
     except ModuleNotFoundError as error:
-        raise ConfigError(
-            f"{error.name} is not installed; pip install 'replog[web]' brings what the web needs"
-        ) from None
-    listening("127.0.0.1", port, is_shared=True).close()  # said here, and not in the logs of the web processes
+        raise ConfigError(f"{error.name} is not installed; run: pip install 'replog[web]'") from None
+    # Report a port conflict here, not in the logs of the web processes.
+    listening("127.0.0.1", port, is_shared=True).close()
     trio.run(_dev, _Plan(replicas, web, port, data_dir, tls))
 
 
 @attrs.frozen
 class _Plan:
-    """What was asked for."""
+    """The command-line options of ``shop dev``."""
 
     replicas: int
     web: int
@@ -96,21 +91,21 @@ async def _dev(plan: _Plan) -> None:
 
 
 async def _open(cluster: LocalCluster) -> None:
-    """Goods on the shelves, and a merchant."""
+    """Load the demo catalogue and create the merchant account."""
     from argon2 import PasswordHasher
 
     from shop_sm.commands import SignUp
-    from shop_sm.web.services.demo_catalogue import fill_shelves
-    from shop_sm.web.services.retrying_client import PatientShop
+    from shop_sm.web.services.demo_catalogue import load_demo_catalogue
+    from shop_sm.web.services.retrying_client import RetryingShop
 
     async with cluster.client(name="shop dev") as log:
-        shop = PatientShop(log)
-        await fill_shelves(shop)
+        shop = RetryingShop(log)
+        await load_demo_catalogue(shop)
         await shop.run(SignUp("m-1", MERCHANT, PasswordHasher().hash(PASSWORD), is_merchant=True), within_s=30.0)
 
 
 class _Shop:
-    """The processes, kept alive and shown."""
+    """Supervises the replicas and web processes: restarts those that exit and displays their status."""
 
     def __init__(self, plan: _Plan, cluster: LocalCluster) -> None:
         self._plan = plan
@@ -131,7 +126,7 @@ class _Shop:
                 stderr=log,
                 stdin=subprocess.DEVNULL,
                 env={**os.environ, **self._cluster.variables},
-                start_new_session=True,  # Ctrl-C is for this process, which ends the others in order
+                start_new_session=True,  # only this process gets Ctrl-C; it stops the others in order
             )
 
     def end(self) -> None:
@@ -156,25 +151,25 @@ class _Shop:
         console = stderr_console()
         with Live(console=console, auto_refresh=False, transient=True) as live:
             while True:
-                await self._start_again()
+                await self._restart_exited()
                 if console.is_terminal:
                     live.update(await self._table(), refresh=True)
-                await trio.sleep(LOOK_INTERVAL_S)
+                await trio.sleep(POLL_INTERVAL_S)
 
-    async def _start_again(self) -> None:
-        """What ended is away for two seconds, long enough to see that nobody notices.
+    async def _restart_exited(self) -> None:
+        """Restart each process that has been down for ``RESTART_AFTER_S``, a delay that makes failover observable.
 
-        One that ends again while it starts, because it was killed again say, is due again.
+        A process that exits again during startup is restarted after another delay.
         """
         for name in self._cluster.nodes:
-            if name not in self._cluster.pids and self._is_time(name):
+            if name not in self._cluster.pids and self._is_restart_due(name):
                 with suppress(Unavailable):
                     await self._cluster.start(name)
         for number, process in enumerate(self._web):
-            if process.poll() is not None and self._is_time(process):
+            if process.poll() is not None and self._is_restart_due(process):
                 self._web[number] = self._start_web(number)
 
-    def _is_time(self, ended: object) -> bool:
+    def _is_restart_due(self, ended: object) -> bool:
         import trio
 
         now_s = trio.current_time()

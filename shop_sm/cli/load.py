@@ -1,4 +1,4 @@
-"""``shop load``: a file of orders into the shop, with progress, as often as it takes."""
+"""``shop load``: import a file of orders into the shop, with a progress bar. The import is resumable."""
 
 from __future__ import annotations
 
@@ -36,29 +36,28 @@ def load(
     file: Path | None = None,
     *,
     name: str = "",
-    outstanding: Annotated[WholeNumber, Parameter(help="Orders under way at once.")] = OUTSTANDING,
+    outstanding: Annotated[WholeNumber, Parameter(help="The number of orders in flight.")] = OUTSTANDING,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Load orders, each placed and paid, exactly once: run it again after an interruption and it goes on.
+    """Place and pay each order in a file exactly once. After an interruption, run the command again to resume.
 
-    Parameters
-    ----------
-    file
-        CDNOW's master or sample file; the sample that comes with this program if left out.
-    name
-        begins every order's id; the file's name if left out. Under another name the same file is other orders.
+    Example: `shop load CDNOW_master.txt`
+
+    Args:
+        file: A CDNOW master or sample file. Defaults to the bundled sample.
+        name: The prefix of the order IDs. Defaults to the file name. A different prefix creates new orders.
     """
     if not 0 < outstanding <= WINDOW:
-        raise ConfigError(f"--outstanding is {outstanding}; write 1 to {WINDOW}")
+        raise ConfigError(f"--outstanding must be 1 to {WINDOW}, not {outstanding}")
     imported = read_import(file, name)
     loader, seconds = anyio.run(run, imported, endpoints, timeout, outstanding, backend="trio")
     return report(imported, loader, seconds, as_json=json)
 
 
 def read_import(file: Path | None, name: str = "") -> Import:
-    """A file's orders under the name their ids begin with. Raises ``ConfigError`` for what is no such file."""
+    """Read a CDNOW file as an import with the ID prefix ``name``. Raises ``ConfigError`` if either is invalid."""
     try:
         if file is None:
             with sample_file() as sample:
@@ -71,7 +70,7 @@ def read_import(file: Path | None, name: str = "") -> Import:
 def checked_name(name: str) -> str:
     if not is_identifier(name) or len(name) > NAME_CHARS_MAX:
         raise ConfigError(
-            f"{name!r} can't begin an order's id; give --name with up to {NAME_CHARS_MAX} of {IDENTIFIER_WORDS}"
+            f"{name!r} is not a valid order ID prefix; give --name with up to {NAME_CHARS_MAX} of {IDENTIFIER_WORDS}"
         )
     return name
 

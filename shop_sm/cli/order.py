@@ -1,9 +1,8 @@
-"""``shop order``: an order's life, one word a step.
+"""``shop order``: one subcommand for each step in an order's life cycle.
 
-Records that money went back, once however often it is said.
-
-An amount alone tells no refund from the next one: when a command is repeated, as much may be owed for another part. So
-parts are named; an order that was cancelled whole owes nothing new.
+Recording a refund is idempotent. An amount alone cannot identify a refund, because the same amount may be owed for
+another part by the time the command is repeated. Partial refunds therefore name their references. A fully cancelled
+order needs none, because no further refund can become due.
 """
 
 from __future__ import annotations
@@ -49,10 +48,15 @@ from .output import (
 async def refund(
     shop: ShopClient, order: str, sent: str | None, references: Sequence[str], *, is_by_hand: bool
 ) -> SingleResult | NotFound:
-    """All that is owed for these parts, or for an order that was cancelled whole, was sent, or nothing is recorded.
+    """Record all refunds due for ``references``, or for a fully cancelled order. A partial amount records nothing.
 
-    Raises ``ConfigError`` as ``check_refund`` does, and ``Refused`` if nothing is owed, unless this is what went back.
-    ``sent`` may be None if no part of the order was cancelled or returned, because only the total can be owed then.
+    ``sent`` is the refunded amount. It may be None if the order has no partial cancellations or returns, because only
+    the
+    total can be owed then.
+
+    Raises:
+        ConfigError: The amount or the references are missing or wrong; see ``check_refund``.
+        Refused: Nothing is owed, and this call is not a repeat of the last refund.
     """
     known = await shop.order(order)
     if isinstance(known, NotFound):
@@ -71,8 +75,8 @@ async def refund(
         return await shop.run(RefundOrder(order)) if sent is None else last_refund(known, refunds, sent)
     if is_of_provider(known) and not is_by_hand:
         raise ConfigError(
-            f"{order} was paid by card, and the shop's web processes give its money back by themselves; "
-            "--by-hand records that you gave it back instead"
+            f"{order} was paid by card, so the shop's web processes refund it automatically; "
+            "pass --by-hand if you refunded it yourself"
         )
     if sent is not None:
         check_refund(known, references, sum(one.value_minor for one in owed), sent)
@@ -82,7 +86,10 @@ async def refund(
 
 
 def refunds_of(order: OrderAnswer, references: Sequence[str]) -> list[LinesRefunded]:
-    """Of these parts, or of all and the order itself, which has no reference; ``at_ms`` is 0 for what is owed."""
+    """List the refunds for ``references``, or all of the order's refunds if none are given.
+
+    The refund of the whole order has an empty reference. ``at_ms`` is 0 for a refund that is still outstanding.
+    """
     refunds = [
         LinesRefunded(order.order, part.reference, part.value_minor, part.refunded_ms)
         for part in order.cancellations
@@ -94,34 +101,34 @@ def refunds_of(order: OrderAnswer, references: Sequence[str]) -> list[LinesRefun
 
 
 def last_refund(order: OrderAnswer, refunds: Sequence[LinesRefunded], sent: str) -> SingleResult:
-    """What was answered when ``sent`` was recorded. Raises ``Refused`` if that was another amount, or never."""
+    """Return the last refund's result for a repeated command. Raises ``Refused`` unless its amount was ``sent``."""
     at_ms = max((one.at_ms for one in refunds), default=0)
     value_minor = sum(one.value_minor for one in refunds if one.at_ms == at_ms)
     if not at_ms:
         raise Refused(f"nothing is owed for {order.order}.")
     if parse_amount(sent, order.currency) != value_minor:
         value = format_money(value_minor, order.currency)
-        raise Refused(f"nothing is owed for {order.order}; {value} went back at {time_text(at_ms)}.")
+        raise Refused(f"nothing is owed for {order.order}; {value} was refunded at {time_text(at_ms)}.")
     return refunds[-1] if refunds[-1].reference else OrderAdvanced(order.order, order.status, at_ms)
 
 
 def check_refund(order: OrderAnswer, references: Sequence[str], owed_minor: int, sent: str) -> None:
-    """Raises ``ConfigError`` if no part is named where one should be, or if another amount is owed."""
+    """Raise ``ConfigError`` if a partial refund names no reference, or if ``sent`` is not the amount owed."""
     if not references and order.status not in CANCELLED_WHOLE:
         raise ConfigError(
-            f"{order.order} was not cancelled as a whole, so nothing was recorded; say for which parts money went "
-            f"back, like `{refund_command(order)}`"
+            f"{order.order} was not cancelled as a whole, so nothing was recorded; name the refunded parts, "
+            f"like `{refund_command(order)}`"
         )
     if parse_amount(sent, order.currency) != owed_minor:
         raise ConfigError(
             f"--amount {sent}: {format_money(owed_minor, order.currency)} is owed for "
-            f"{' and '.join(references) or order.order}, so nothing was recorded; `shop order show {order.order}` says "
-            f"for what, and when all of it went back, say --amount {format_amount(owed_minor, order.currency)}"
+            f"{' and '.join(references) or order.order}, so nothing was recorded; see `shop order show {order.order}`, "
+            f"and after refunding the full amount, pass --amount {format_amount(owed_minor, order.currency)}"
         )
 
 
 def parse_amount(text: str, currency: str) -> int:
-    """Raises ``ConfigError``."""
+    """Parse ``--amount`` into minor units. Raises ``ConfigError`` if it is invalid."""
     try:
         return parse_money(text, currency)
     except ValueError as error:
@@ -138,18 +145,15 @@ def place_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Place an order and reserve its goods: all lines or none.
+    """Place an order and reserve its goods, for all lines or none.
 
-    Parameters
-    ----------
-    order
-        an id of your choice; the same command again is the same order.
-    lines
-        each as sku=quantity, like tea-250=2.
-    customer
-        whose order it is.
-    pay_within_s
-        seconds until an unpaid order gives its goods back.
+    Example: `shop order place o-1 tea-250=2 --customer c-1`
+
+    Args:
+        order: An order ID of your choice. Repeating the command does not create a second order.
+        lines: The order lines, each as sku=quantity, like tea-250=2.
+        customer: The customer ID.
+        pay_within_s: Seconds until the order expires if it is unpaid, which returns its goods to stock.
     """
     wanted = parse_lines(lines)
     result = with_shop(
@@ -165,21 +169,21 @@ def place_order(
 
 
 def parse_lines(texts: Sequence[str]) -> list[tuple[str, int]]:
-    """Raises ``ConfigError`` if there is none, or one that can't be read."""
+    """Parse ``sku=quantity`` arguments. Raises ``ConfigError`` if there are none or one is malformed."""
     if not texts:
         raise ConfigError("no product is named; write each as sku=quantity, like tea-250=2")
     return [parse_line(text) for text in texts]
 
 
 def parse_line(text: str) -> tuple[str, int]:
-    """Read ``tea-250=2``. Raises ``ConfigError``."""
+    """Parse an order line such as ``tea-250=2``. Raises ``ConfigError`` if it is malformed."""
     sku, equals, quantity = text.rpartition("=")
     try:
         number = parse_whole(quantity)
     except ValueError:
         number = None
     if not equals or not sku or number is None:
-        raise ConfigError(f"{text!r} is no line of an order; write sku=quantity, like tea-250=2")
+        raise ConfigError(f"{text!r} is not a valid order line; write sku=quantity, like tea-250=2")
     return sku, number
 
 
@@ -194,14 +198,12 @@ def pay_order(
 ) -> int:
     """Pay an order in full.
 
-    Parameters
-    ----------
-    order
-        its id.
-    reference
-        the payment's; the order's id if left out. The same one again is the same payment.
-    amount
-        what came, like 24.99: refused if the order costs something else, because a part of it was cancelled.
+    Example: `shop order pay o-1 --reference transfer-17`
+
+    Args:
+        order: The order ID.
+        reference: The payment reference. Defaults to the order ID. Repeating a reference records no second payment.
+        amount: The amount received, like 24.99. It is refused if the total differs, as after a partial cancellation.
     """
 
     async def pay(shop: ShopClient) -> OrderAdvanced | RefundOwed | Refusal | NotFound:
@@ -211,7 +213,8 @@ def pay_order(
         came_minor = parse_amount(amount, known.currency) if amount else known.paid_minor
         result = await shop.pay_order(order, came_minor, known.currency, reference or order)
         if isinstance(result, OrderAdvanced) and known.paid_ms and known.closed_ms:
-            return TransitionRefused(order, known.status, Action.PAY)  # it was paid by this, and cancelled since
+            # this payment succeeded earlier, but the order has since been cancelled
+            return TransitionRefused(order, known.status, Action.PAY)
         return result
 
     return advance(order, pay, endpoints, timeout, as_json=json)
@@ -225,14 +228,13 @@ def ship_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Record that a paid order left the house.
+    """Mark a paid order as shipped.
 
-    Parameters
-    ----------
-    order
-        its id.
-    units
-        the pieces in the parcel: refused if a part of the order was cancelled while it was packed.
+    Example: `shop order ship o-1 --units 2`
+
+    Args:
+        order: The order ID.
+        units: The number of items in the parcel. It is refused if part of the order was cancelled during packing.
     """
     packed = -1 if units is None else units
     return advance(order, lambda shop: shop.ship_order(order, units=packed), endpoints, timeout, as_json=json)
@@ -241,14 +243,26 @@ def ship_order(
 def deliver_order(
     order: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
 ) -> int:
-    """Record that a shipped order arrived."""
+    """Mark a shipped order as delivered.
+
+    Example: `shop order deliver o-1`
+
+    Args:
+        order: The order ID.
+    """
     return advance(order, lambda shop: shop.deliver_order(order), endpoints, timeout, as_json=json)
 
 
 def cancel_order(
     order: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
 ) -> int:
-    """Cancel a placed or paid order; its goods return to stock."""
+    """Cancel a placed or paid order and return its goods to stock.
+
+    Example: `shop order cancel o-1`
+
+    Args:
+        order: The order ID.
+    """
     return advance(order, lambda shop: shop.cancel_order(order), endpoints, timeout, as_json=json)
 
 
@@ -261,23 +275,21 @@ def return_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Take back goods that had left the house: they are in stock again, and their price is owed.
+    """Record a return of shipped goods. They go back into stock, and a refund of their price is due.
 
-    Parameters
-    ----------
-    order
-        its id.
-    lines
-        what came back, each as sku=quantity, like tea-250=2.
-    reference
-        tells one parcel that comes back from the next; the same one again is the same return.
+    Example: `shop order return o-1 tea-250=1 --reference parcel-1`
+
+    Args:
+        order: The order ID.
+        lines: The returned goods, each as sku=quantity, like tea-250=2.
+        reference: An ID for this return. Repeating a reference records no second return.
     """
     back = parse_lines(lines)
     result = with_shop(endpoints, timeout, lambda shop: shop.return_lines(order, reference, back))
     is_refused = isinstance(result, Refusal)
     sentence = (
-        f"{order}: taken back under {reference}; what was paid by card goes back by itself, "
-        f"and of other money `shop order refund {order} --for {reference}` says that it went back"
+        f"{order}: taken back under {reference}; card payments are refunded automatically, "
+        f"and you record other refunds with `shop order refund {order} --for {reference}`"
     )
     return present(result, sentence, is_refused=is_refused, as_json=json)
 
@@ -292,26 +304,23 @@ def refund_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Record that the money of a cancelled order, or of parts of one, went back.
+    """Record the refund of a cancelled order, or of its cancelled or returned parts.
 
-    With --amount, the same command again is the same refund. Without it, a repeat is refused.
+    With --amount, the command is idempotent. Without it, a repeat is refused.
 
-    Parameters
-    ----------
-    order
-        its id.
-    amount
-        what you sent back, like 11.90: refused if something else is owed by then. Optional for an order that was
-        only cancelled as a whole.
-    part
-        what was cancelled or came back, by its reference; repeat it for each. Left out, it is the whole order.
-    by_hand
-        you gave it back, though it was paid by card: the web processes, which do so by themselves, then leave it.
+    Example: `shop order refund o-1 --for parcel-1 --amount 2.50`
+
+    Args:
+        order: The order ID.
+        amount: The amount you refunded, like 11.90. It must equal the amount owed. Optional for an order that was only
+            cancelled as a whole.
+        part: The reference of a partial cancellation or return. Can be repeated. Defaults to the whole order.
+        by_hand: Record that you refunded a card payment yourself, so that the web processes do not refund it.
     """
     result = with_shop(endpoints, timeout, lambda shop: refund(shop, order, amount, part or [], is_by_hand=by_hand))
     sentence = ""
     if isinstance(result, OrderAdvanced | LinesRefunded):
-        sentence = f"{order}: {amount or 'the payment'} went back at {time_text(result.at_ms)}"
+        sentence = f"{order}: {amount or 'the payment'} was refunded at {time_text(result.at_ms)}"
     return present(result, sentence, is_refused=not sentence, as_json=json)
 
 
@@ -336,7 +345,15 @@ def expire_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Close orders that nobody paid in time. Any command closes a few; a quiet shop needs this one."""
+    """Expire orders that were not paid in time.
+
+    Every write to the shop expires a few overdue orders, so only an idle shop needs this command.
+
+    Example: `shop order expire --orders-max 500`
+
+    Args:
+        orders_max: The maximum number of orders to expire.
+    """
     result = with_shop(endpoints, timeout, lambda shop: shop.expire_orders(orders_max))
     sentence = ""
     if not isinstance(result, Refusal):
@@ -347,7 +364,13 @@ def expire_order(
 def show_order(
     order: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
 ) -> int:
-    """Show one order with its lines and its life so far."""
+    """Show one order with its lines and status history.
+
+    Example: `shop order show o-1`
+
+    Args:
+        order: The order ID.
+    """
     answer = with_shop(endpoints, timeout, lambda shop: shop.order(order))
     if json or isinstance(answer, NotFound):
         return present(answer, "", is_refused=isinstance(answer, NotFound), as_json=json)
@@ -356,8 +379,8 @@ def show_order(
 
 
 def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
-    """Its life, and what its total is made of; a line's sku may be any word, ``total`` too."""
-    yield from life_fields(order).items()
+    """Yield an order's history and price breakdown as (label, value) pairs. A SKU may equal another label."""
+    yield from history_fields(order).items()
     money = partial(format_money, currency=order.currency)
     for line, units in order.lines_left:
         cancelled = f", {line.quantity - units} cancelled" if units < line.quantity else ""
@@ -374,7 +397,7 @@ def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
         yield "ship to", ", ".join(order.ship_to.splitlines())
 
 
-def life_fields(order: OrderAnswer) -> dict[str, str]:
+def history_fields(order: OrderAnswer) -> dict[str, str]:
     fields = {
         "customer": order.customer,
         "status": status_text(order.status),
@@ -408,21 +431,18 @@ def list_order(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """List a customer's orders, newest first, those at a status, or those of which money is owed back, oldest first.
+    """List a customer's orders (newest first), or the orders with a status or a refund due (oldest first).
 
-    Parameters
-    ----------
-    customer
-        whose orders.
-    status
-        placed, paid, shipped, delivered, cancelled, expired, refund_due or refunded.
-    owed
-        of which money is to go back: whole ones that were cancelled, and parts of others.
-    limit
-        at most this many.
+    Example: `shop order list --status paid`
+
+    Args:
+        customer: List the orders of this customer.
+        status: One of placed, paid, shipped, delivered, cancelled, expired, refund_due or refunded.
+        owed: List the orders with a full or partial refund due.
+        limit: The maximum number of orders to list.
     """
     if bool(customer) + bool(status) + owed != 1:
-        raise ConfigError("say one of --customer, --status and --owed, so that it is clear which orders are meant")
+        raise ConfigError("pass exactly one of --customer, --status and --owed")
 
     def chosen(shop: ShopClient) -> AsyncGenerator[OrderAnswer, None]:
         if owed:
@@ -438,9 +458,9 @@ def list_order(
 
 
 def parse_status(text: str) -> Status:
-    """Read a status by name. Raises ``ConfigError`` with the names there are."""
+    """Parse an order status name. Raises ``ConfigError``, listing the valid names, if it is unknown."""
     try:
         return Status[text.upper().replace(" ", "_").replace("-", "_")]
     except KeyError:
         names = ", ".join(status.name.lower() for status in Status)
-        raise ConfigError(f"--status {text!r} is none; there are {names}") from None
+        raise ConfigError(f"--status {text!r} is unknown; it must be one of {names}") from None

@@ -1,6 +1,6 @@
-"""What the shop answers, for people and for machines.
+"""Print the shop's results and query answers as text, tables or JSON.
 
-A refusal is a sentence on stderr and exit code 4, or with ``--json`` an object whose ``result`` is the refusal's name.
+A refusal exits with code 4. It is printed on stderr or, with ``--json``, as an object whose ``result`` names its class.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
 EPOCH = datetime.date(1970, 1, 1)
 LAST_MS = 253_402_300_799_999
-"""The end of the year 9999, where Python's calendar ends."""
+"""The last millisecond of the year 9999, the latest time that ``datetime`` supports."""
 
 
 def fields_of(value: object) -> Any:
-    """A Struct as a mapping, with statuses by name and days as dates, as ``--json`` shows it."""
+    """Convert a Struct to a mapping for ``--json`` output, with statuses as names and days as ISO dates."""
     match value:
         case enum.Enum():
             return value.name.lower()
@@ -51,7 +51,7 @@ def extra_fields(value: msgspec.Struct) -> dict[str, Any]:
 
 
 def present(value: msgspec.Struct, sentence: str, *, is_refused: bool, as_json: bool) -> int:
-    """One result or answer: its sentence, or its fields as JSON. Answers the exit code."""
+    """Print a result or query answer as ``sentence`` or as JSON, and return the exit code."""
     what = "it was refused, and nothing was done" if is_refused else "it was done"
     with done(what) if isinstance(value, SingleResult) else nullcontext():
         if as_json:
@@ -66,7 +66,7 @@ def present(value: msgspec.Struct, sentence: str, *, is_refused: bool, as_json: 
 def present_list(
     name: str, items: Iterable[msgspec.Struct], table: Table, *, is_more: bool, go_on: str = "", as_json: bool
 ) -> int:
-    """A list as a table or as JSON; that it was cut is never left unsaid. ``go_on`` is how the rest is listed."""
+    """Print a list as a table or JSON and report any truncation. ``go_on`` is the hint for listing the rest."""
     if as_json:
         print_json({name: [fields_of(item) for item in items], "is_more": is_more})
     else:
@@ -77,7 +77,7 @@ def present_list(
 
 
 def present_fields(fields: Iterable[tuple[str, object]], *, title: str) -> None:
-    """One thing as two columns."""
+    """Print (label, value) pairs as a two-column table."""
     table = new_table("", "", title=title)
     table.show_header = False
     for name, value in fields:
@@ -154,7 +154,7 @@ def day_text(day: int) -> str:
 
 
 def time_text(at_ms: int) -> str:
-    """Log time in UTC; a dash where it has not come to that."""
+    """Format a log time in UTC. Return a dash for 0, which means that the step has not happened."""
     if at_ms == 0:
         return "-"
     if at_ms > LAST_MS:

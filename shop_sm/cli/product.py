@@ -1,4 +1,4 @@
-"""``shop product``: the catalogue."""
+"""``shop product``: manage the product catalogue."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from shop_sm.answers import NotFound, ProductAnswer
 from shop_sm.client import ShopClient
 from shop_sm.commands import ChangeProduct, PutProduct
 from shop_sm.model.money import format_money, parse_money
-from shop_sm.model.validation import one_name
+from shop_sm.model.validation import normalize_name
 from shop_sm.results import ProductStored, Refusal, SingleResult
 
 from .connection import collect, with_shop
@@ -29,25 +29,20 @@ def put_product(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Add a product, or change what you give of it.
+    """Add a product, or change the given fields of an existing one.
 
-    Parameters
-    ----------
-    sku
-        1 to 64 letters, digits and . _ ~ : @ + -, a letter or a digit first.
-    name
-        what customers see; a new product needs one.
-    price
-        like 24.99; a new product needs one.
-    currency
-        three capital letters, with a price; USD for a new product if left out.
-    picture_url
-        where its picture is.
-    sell
-        take orders for it again, if it was withdrawn.
+    Example: `shop product put tea-250 --name "Green tea" --price 2.50`
+
+    Args:
+        sku: The product ID: 1 to 64 letters, digits and . _ ~ : @ + -, starting with a letter or digit.
+        name: The name shown to customers. Required for a new product.
+        price: The price, like 24.99. Required for a new product.
+        currency: An ISO 4217 code. Changing it requires --price. Defaults to USD for a new product.
+        picture_url: The URL of the product's picture.
+        sell: Put a withdrawn product back on sale.
     """
-    if name is not None and not one_name(name):
-        raise ConfigError("--name: there is nothing to see in it; write what customers are to read")
+    if name is not None and not normalize_name(name):
+        raise ConfigError("--name must contain at least one visible character")
 
     async def put(shop: ShopClient) -> SingleResult:
         known = await shop.product(sku)
@@ -68,7 +63,10 @@ def change_of(
     *,
     is_sold: bool,
 ) -> ChangeProduct:
-    """What is None stays as it is ``known``. Raises ``ConfigError`` for what can't be meant so."""
+    """Build the command that updates a product, keeping the value from ``known`` for each argument that is None.
+
+    Raises ``ConfigError`` if a required option is missing or the price is invalid.
+    """
     if isinstance(known, NotFound):
         if name is None or price is None:
             raise ConfigError(f"there is no product {sku!r} yet, and a new one needs both --name and --price")
@@ -77,7 +75,7 @@ def change_of(
     currency = known.currency if currency is None else currency
     if price is None and currency != known.currency:
         costs = format_money(known.price_minor, known.currency)
-        raise ConfigError(f"--currency: {sku} costs {costs}, which is another price in {currency!r}; give --price too")
+        raise ConfigError(f"--currency: {sku} costs {costs}; to change its currency to {currency!r}, give --price too")
     put = PutProduct(
         sku,
         known.name if name is None else name,
@@ -90,7 +88,7 @@ def change_of(
 
 
 def price_of(text: str, currency: str) -> int:
-    """Raises ``ConfigError``."""
+    """Parse ``--price`` into minor units. Raises ``ConfigError`` if it is invalid."""
     try:
         return parse_money(text, currency)
     except ValueError as error:
@@ -100,7 +98,13 @@ def price_of(text: str, currency: str) -> int:
 def withdraw_product(
     sku: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
 ) -> int:
-    """Take no new orders for a product."""
+    """Stop accepting new orders for a product.
+
+    Example: `shop product withdraw tea-250`
+
+    Args:
+        sku: The product ID.
+    """
     result = with_shop(endpoints, timeout, lambda shop: shop.withdraw_product(sku))
     return present(result, f"{sku} is withdrawn", is_refused=isinstance(result, Refusal), as_json=json)
 
@@ -108,7 +112,13 @@ def withdraw_product(
 def show_product(
     sku: str, *, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False
 ) -> int:
-    """Show one product with its stock."""
+    """Show one product with its stock.
+
+    Example: `shop product show tea-250`
+
+    Args:
+        sku: The product ID.
+    """
     answer = with_shop(endpoints, timeout, lambda shop: shop.product(sku))
     if json or isinstance(answer, NotFound):
         return present(answer, "", is_refused=isinstance(answer, NotFound), as_json=json)
@@ -135,16 +145,14 @@ def list_product(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """List products in order of sku.
+    """List products in SKU order.
 
-    Parameters
-    ----------
-    prefix
-        only skus that begin so.
-    after
-        only skus behind this one: where the list before ended.
-    limit
-        at most this many.
+    Example: `shop product list tea --limit 20`
+
+    Args:
+        prefix: List only SKUs that start with this prefix.
+        after: List only SKUs after this one, to continue an earlier listing.
+        limit: The maximum number of products to list.
     """
     products, is_more = with_shop(endpoints, timeout, lambda shop: collect(shop.products(prefix, after), limit))
     go_on = f"--after {products[-1].sku}" if is_more else ""

@@ -1,4 +1,4 @@
-"""``shop serve``: one web process of the shop. Start as many as there is need for, with one secret."""
+"""``shop serve``: run one web process. Any number of them can serve one shop if they share the secret."""
 
 from __future__ import annotations
 
@@ -27,30 +27,23 @@ def serve(
 ) -> None:
     """Serve the shop's pages and its HTTP API.
 
-    Parameters
-    ----------
-    host
-        Address to listen on.
-    port
-        Port to listen on.
-    shared_port
-        Several web processes listen on this port, and each connection goes to one of them.
-    secret_file
-        Signs sessions: the same file for every web process, 32 characters or more. Without it sessions end with this
-        process, and no other knows them.
-    payments
-        Where the test provider writes what it was asked for, a line of JSON each. It takes no money.
-    https
-        People reach the shop over HTTPS, through a proxy in front of this process.
+    Example: `shop serve --port 8080 --secret-file web-secret`
+
+    Args:
+        host: The address to listen on.
+        port: The port to listen on.
+        shared_port: Share the port with other web processes (SO_REUSEPORT).
+        secret_file: A file with the key that signs login sessions: at least 32 characters, and the same for all web
+            processes. Without it, sessions are valid only in this process, until it exits.
+        payments: A file in which the test payment provider logs each operation as a line of JSON. No money is charged.
+        https: Mark cookies as secure, because users reach the shop through an HTTPS proxy.
     """
     try:
         from shop_sm.web.app import WebOptions
         from shop_sm.web.server import listening, serve_forever
         from shop_sm.web.services.payments import TestProvider
     except ModuleNotFoundError as error:
-        raise ConfigError(
-            f"{error.name} is not installed; pip install 'replog[web]' brings what the web needs"
-        ) from None
+        raise ConfigError(f"{error.name} is not installed; run: pip install 'replog[web]'") from None
 
     options = WebOptions(endpoints, read_secret(secret_file), TestProvider(payments), is_https=https)
     listener = listening(host, port, is_shared=shared_port)
@@ -59,7 +52,7 @@ def serve(
 
 
 def read_secret(path: Path | None) -> str:
-    """Raises ``ConfigError`` for a file that can't be read, or a secret that can be guessed."""
+    """Read a secret, or generate one if ``path`` is None. Raises ``ConfigError`` if it is unreadable or too short."""
     if path is None:
         return secrets.token_hex(32)
     try:
@@ -68,15 +61,15 @@ def read_secret(path: Path | None) -> str:
         raise ConfigError(f"--secret-file {path} can't be read: {error}") from None
     if len(text) < SECRET_CHARS_MIN:
         raise ConfigError(
-            f"--secret-file {path} holds {len(text)} characters; write at least {SECRET_CHARS_MIN} random ones, as "
-            f"`head -c 32 /dev/urandom | base64` prints them"
+            f"--secret-file {path} holds {len(text)} characters but must hold at least {SECRET_CHARS_MIN}; "
+            "generate a secret with `head -c 32 /dev/urandom | base64`"
         )
     return text
 
 
-def new_secret_file(folder: Path) -> Path:
-    """A secret of its own for the web processes of one cluster, made once."""
-    path = folder / "web-secret"
+def new_secret_file(directory: Path) -> Path:
+    """Return the path of the web processes' secret file, creating it with a random secret if it is missing."""
+    path = directory / "web-secret"
     if not path.exists():
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "w", encoding="utf-8") as file:

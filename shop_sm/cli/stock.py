@@ -1,4 +1,4 @@
-"""``shop stock``: goods received, lost and running out."""
+"""``shop stock``: adjust stock levels and list products with low stock."""
 
 from __future__ import annotations
 
@@ -19,18 +19,15 @@ def adjust_stock(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Book goods received, or lost.
+    """Record goods received or lost.
 
-    Parameters
-    ----------
-    sku
-        which product.
-    delta
-        units, negative for goods that are gone.
-    reference
-        the delivery note's number; the same one twice is booked once.
-    reason
-        for whoever reads the ledger.
+    Example: `shop stock adjust tea-250 100 --reference delivery-1`
+
+    Args:
+        sku: The product ID.
+        delta: The change in units, negative for lost goods.
+        reference: An ID for this adjustment, such as a delivery note number. Each reference is applied only once.
+        reason: A note for the stock ledger.
     """
     result = with_shop(endpoints, timeout, lambda shop: shop.adjust_stock(sku, delta, reference, reason))
     sentence = "" if isinstance(result, Refusal) else f"{sku}: {result.on_hand:,} on hand after {reference}"
@@ -47,12 +44,11 @@ def low_stock(
 ) -> int:
     """List products with few units on hand.
 
-    Parameters
-    ----------
-    at_most
-        this many or fewer.
-    limit
-        at most this many products.
+    Example: `shop stock low 10`
+
+    Args:
+        at_most: List products with this many units or fewer.
+        limit: The maximum number of products to list.
     """
     products, is_more = with_shop(endpoints, timeout, lambda shop: collect(shop.low_stock(at_most), limit))
     return present_list("products", products, products_table(products), is_more=is_more, as_json=json)

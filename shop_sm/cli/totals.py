@@ -1,4 +1,4 @@
-"""``shop totals``: the whole shop in a row, or a row a day."""
+"""``shop totals``: show the shop's sales, in total or by day."""
 
 from __future__ import annotations
 
@@ -16,16 +16,15 @@ def totals(
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Show orders, units and revenue, and the tax and shipping of each currency.
+    """Show orders, units and revenue, and the tax and shipping settings of each currency.
 
-    Revenue is what was paid and not cancelled.
+    Revenue counts orders that are paid and not cancelled.
 
-    Parameters
-    ----------
-    by_day
-        one row a day, oldest first.
-    limit
-        at most this many days.
+    Example: `shop totals --by-day`
+
+    Args:
+        by_day: Show one row per day, oldest first.
+        limit: The maximum number of days to show.
     """
     if by_day:
         days, is_more = with_shop(endpoints, timeout, lambda shop: collect(shop.days(), limit))

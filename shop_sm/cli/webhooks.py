@@ -1,4 +1,4 @@
-"""``shop webhooks``: tells another program what happens in the shop."""
+"""``shop webhooks``: deliver the shop's events to another service over HTTP."""
 
 from __future__ import annotations
 
@@ -23,28 +23,25 @@ def webhooks(
     tries: WholeNumber = 10,
     endpoints: Endpoints = DEV_ENDPOINTS,
 ) -> None:
-    """Send each event of the shop to a URL, signed, in order and at least once, until Ctrl-C.
+    """Send the shop's events to a URL as signed webhooks, in order and at least once, until Ctrl-C.
 
-    Parameters
-    ----------
-    url
-        Where a POST with the event goes; any status below 300 takes it.
-    secret_file
-        Signs the requests, as Standard Webhooks has it: 32 characters or more, which the receiver knows too. Its
-        library wants whsec_ and base64, so write it like that.
-    state
-        Remembers how far it came. What could not be delivered is beside it, in FILE.dead, a line of JSON each.
-    tries
-        How often an event is sent before it is left behind.
+    Example: `shop webhooks https://example.com/events --secret-file hook-secret --state hook-state`
+
+    Args:
+        url: The URL to POST each event to. Any status below 300 counts as delivered.
+        secret_file: A file with the signing key that the receiver shares, at least 32 characters. Standard Webhooks
+            libraries expect `whsec_` followed by base64.
+        state: The file that stores the delivery position. Undeliverable events are appended to FILE.dead as JSON lines.
+        tries: The number of delivery attempts before an event is skipped.
     """
     from shop_sm.replicas import wait_for_replicas
-    from shop_sm.web.services.retrying_client import PatientShop
-    from shop_sm.web.services.webhooks import Courier, signing_key
+    from shop_sm.web.services.retrying_client import RetryingShop
+    from shop_sm.web.services.webhooks import WebhookSender, signing_key
 
     if not re.match("https?://[^/]", url):
-        raise ConfigError(f"{url!r} is no URL to send to; write it like https://example.com/events")
+        raise ConfigError(f"{url!r} is not an HTTP or HTTPS URL; write it like https://example.com/events")
     if tries < 1:
-        raise ConfigError(f"--tries is {tries}; write 1 or more")
+        raise ConfigError(f"--tries must be 1 or more, not {tries}")
     secret = signing_key(read_secret(secret_file))
 
     async def run() -> None:
@@ -52,9 +49,9 @@ def webhooks(
 
         async with connect(endpoints, name="shop webhooks") as log:
             await wait_for_replicas(log)
-            courier = Courier(PatientShop(log), url, secret, state, tries)
+            courier = WebhookSender(RetryingShop(log), url, secret, state, tries)
             courier.begin()
-            note(f"events go to {url}; how far it came is in {state}")
+            note(f"events go to {url}; the delivery position is stored in {state}")
             await courier.deliver_forever()
 
     anyio.run(run, backend="trio")

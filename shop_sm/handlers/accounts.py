@@ -1,4 +1,4 @@
-"""Who can log in. Passwords are hashed outside and never come here; a session's token is made outside, too."""
+"""Handlers for customer logins. Password hashing and session tokens are handled outside the state machine."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replog.state_machine import State
 from shop_sm.commands import ChangeLogin, RegisterCustomer, SignUp
 from shop_sm.limits import PASSWORD_HASH_BYTES_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.model.records import Login
 from shop_sm.model.validation import may_be_stored, short
 from shop_sm.results import CustomerRegistered, InvalidField, SingleResult, UnknownCustomer
@@ -14,8 +14,8 @@ from shop_sm.results import CustomerRegistered, InvalidField, SingleResult, Unkn
 from .catalogue import register_customer
 
 
-def sign_up(state: State, command: SignUp, moment: Moment) -> SingleResult:
-    """Registers a customer with a password; of one who has a password already nothing changes."""
+def sign_up(state: State, command: SignUp, moment: CommandContext) -> SingleResult:
+    """Register a customer with a password hash. If the customer already has a login, it is left unchanged."""
     refusal = check_hash(command.password_hash)
     if refusal is not None:
         return refusal
@@ -44,7 +44,7 @@ def change_login(state: State, command: ChangeLogin) -> SingleResult:
 
 
 def check_hash(password_hash: str) -> InvalidField | None:
-    """It must look like what argon2 makes, so that nobody stores a password by mistake."""
+    """Refuse a value that does not look like an Argon2 hash, so that no plain password is stored by mistake."""
     if password_hash.startswith("$argon2") and len(password_hash.encode()) <= PASSWORD_HASH_BYTES_MAX:
         return None
     return InvalidField("password_hash", f"must be an argon2 hash of at most {PASSWORD_HASH_BYTES_MAX} bytes")

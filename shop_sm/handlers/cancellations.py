@@ -1,8 +1,7 @@
-"""Parts of an order that are cancelled before it leaves the house or come back later, and the money that goes back for
-them.
+"""Handlers for partial cancellations (before shipping), returns (after shipping) and their refunds.
 
-Each happens once under its reference, and is kept with the order: what is left, what was paid and what is owed are
-computed from that (``pricing``), never counted beside it.
+Each cancellation or return is applied once per reference and stored in the order. ``model.pricing`` derives the
+remaining units and the amounts paid and owed from those entries; there are no separate counters.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from replog.state_machine import State
 from shop_sm.commands import CancelLines, RefundLines, ReturnLines, Wanted
 from shop_sm.limits import CANCELLATIONS_MAX, LINES_MAX, QUANTITY_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import cancellations_of, price_of, shipping_of_rest, units_left
 from shop_sm.model.records import Cancellation, ChargedOrder, LargeOrder, Order
 from shop_sm.model.validation import identifier_refusal, is_identifier, short
@@ -33,11 +32,11 @@ from shop_sm.results import (
 
 from . import orders
 
-AT_HOME = (Status.PLACED, Status.PAID)
-AWAY = (Status.SHIPPED, Status.DELIVERED)
+NOT_SHIPPED = (Status.PLACED, Status.PAID)
+SHIPPED_OR_DELIVERED = (Status.SHIPPED, Status.DELIVERED)
 
 
-def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: Moment) -> SingleResult:
+def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: CommandContext) -> SingleResult:
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     if not 0 < len(command.lines) <= LINES_MAX:
@@ -50,10 +49,10 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: Momen
         return units
     for done in cancellations_of(order):
         if done.reference == command.reference:
-            is_again = done.units == units and not is_the_other(command, order, done)
+            is_again = done.units == units and not is_other_kind(command, order, done)
             return cancelled(command, done) if is_again else CancellationDiffers(command.order, done.reference)
     is_return = isinstance(command, ReturnLines)
-    if order.status not in (AWAY if is_return else AT_HOME):
+    if order.status not in (SHIPPED_OR_DELIVERED if is_return else NOT_SHIPPED):
         return TransitionRefused(command.order, order.status, Action.TAKE_BACK if is_return else Action.CANCEL)
     if isinstance(command, ReturnLines) and command.units not in (-1, order.units):
         return UnitsDiffer(command.order, command.units, order.units)
@@ -64,13 +63,15 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: Momen
         return InvalidField("lines", "cancel more than is left of the order")
     if not (any(left) or is_return):
         return InvalidField("lines", "leave nothing of the order; cancel the whole of it")
-    return take_off(state, command, order, units, left, moment)
+    return reduce_order(state, command, order, units, left, moment)
 
 
-def is_the_other(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
-    """Whether one of them is a cancellation and one a return: a customer and a merchant may choose the same reference.
+def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
+    """Return whether one of ``command`` and ``done`` is a cancellation and the other a return.
 
-    Times tell, but not within the millisecond in which the order left: there, the same lines are taken for the same.
+    A customer and a merchant may pick the same reference. The kind of ``done`` follows from its timestamp, except in
+    the
+    millisecond in which the order was shipped. In that case both are treated as the same kind.
     """
     if not command.tells_kinds:
         return False
@@ -80,7 +81,7 @@ def is_the_other(command: CancelLines | ReturnLines, order: Order, done: Cancell
 
 
 def units_to_cancel(order: Order, lines: list[Wanted]) -> list[int] | SingleResult:
-    """For each line of the order how much of it is meant."""
+    """Return the number of units to cancel from each order line, or a refusal if ``lines`` is invalid."""
     place = {line.sku: index for index, line in enumerate(order.lines)}
     units = [0] * len(order.lines)
     for line in lines:
@@ -95,10 +96,15 @@ def units_to_cancel(order: Order, lines: list[Wanted]) -> list[int] | SingleResu
     return units
 
 
-def take_off(
-    state: State, command: CancelLines | ReturnLines, order: Order, units: list[int], left: list[int], moment: Moment
+def reduce_order(
+    state: State,
+    command: CancelLines | ReturnLines,
+    order: Order,
+    units: list[int],
+    left: list[int],
+    moment: CommandContext,
 ) -> SingleResult:
-    """Goods go back to stock, the total falls, and what had been paid is owed."""
+    """Return the cancelled units to stock, lower the order's total and, if it was paid, record the refund due."""
     order = order if isinstance(order, ChargedOrder) else records.as_record(ChargedOrder, order)
     if isinstance(order, LargeOrder) and order.free_from_minor and isinstance(command, CancelLines):
         order.shipping_minor = shipping_of_rest(order, left)
@@ -120,7 +126,7 @@ def take_off(
     order.total_minor = total_minor
     order.units = sum(left)
     state.put(keys.ORDER + command.order.encode(), records.encode(order))
-    moment.tell(state, "order.reduced", command.order, order.customer)
+    moment.emit(state, "order.reduced", command.order, order.customer)
     return cancelled(command, done)
 
 
@@ -128,7 +134,7 @@ def cancelled(command: CancelLines | ReturnLines, done: Cancellation) -> LinesCa
     return LinesCancelled(command.order, done.reference, done.value_minor, done.total_minor, done.is_owed, done.at_ms)
 
 
-def refund_lines(state: State, command: RefundLines, moment: Moment) -> SingleResult:
+def refund_lines(state: State, command: RefundLines, moment: CommandContext) -> SingleResult:
     order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
@@ -141,5 +147,5 @@ def refund_lines(state: State, command: RefundLines, moment: Moment) -> SingleRe
         state.put(keys.day_key_of(order.position), records.encode(day))
         done.refunded_ms = max(moment.now_ms, 1)
         state.put(keys.ORDER + command.order.encode(), records.encode(order))
-        moment.tell(state, "order.part_refunded", command.order, order.customer)
+        moment.emit(state, "order.part_refunded", command.order, order.customer)
     return LinesRefunded(command.order, done.reference, done.value_minor, done.refunded_ms)

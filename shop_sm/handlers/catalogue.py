@@ -1,4 +1,4 @@
-"""Products, stock and customers: the commands that make an order possible."""
+"""Command handlers for products, stock and customers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replog.state_machine import State
 from shop_sm.commands import AdjustStock, ChangeProduct, PutProduct, RegisterCustomer, WithdrawProduct
 from shop_sm.limits import ADJUSTMENT_MAX, PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX, REASON_BYTES_MAX, RECEIVED_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.model.records import Adjustment, Counts, Customer, ExplainedAdjustment, Product
 from shop_sm.model.validation import check_currency, check_name, identifier_refusal, is_identifier, may_be_stored, short
 from shop_sm.results import (
@@ -25,7 +25,7 @@ from shop_sm.results import (
 )
 
 
-def put_product(state: State, command: PutProduct, moment: Moment) -> SingleResult:
+def put_product(state: State, command: PutProduct, moment: CommandContext) -> SingleResult:
     refusal = check_product(command)
     if refusal is not None:
         return refusal
@@ -45,12 +45,12 @@ def put_product(state: State, command: PutProduct, moment: Moment) -> SingleResu
         product.is_withdrawn = product.is_withdrawn and command.keeps_withdrawn
         product.revision += 1
     state.put(key, records.encode(product))
-    moment.tell(state, "product.changed", command.sku)
+    moment.emit(state, "product.changed", command.sku)
     return ProductStored(command.sku, product.revision)
 
 
-def change_product(state: State, command: ChangeProduct, moment: Moment) -> SingleResult:
-    """What it says already, it says whoever wrote it: so the same command again is no change of somebody else."""
+def change_product(state: State, command: ChangeProduct, moment: CommandContext) -> SingleResult:
+    """Update a product if its revision matches. Identical content also succeeds, so a retry is not a conflict."""
     product = find_product(state, command.product.sku)
     revision = 0 if product is None else product.revision
     if revision == command.revision or (product is not None and is_same_product(product, command.product)):
@@ -77,7 +77,7 @@ def is_same_product(product: Product, command: PutProduct) -> bool:
     ) == (command.name, command.picture_url, command.price_minor, command.currency)
 
 
-def withdraw_product(state: State, command: WithdrawProduct, moment: Moment) -> SingleResult:
+def withdraw_product(state: State, command: WithdrawProduct, moment: CommandContext) -> SingleResult:
     product = find_product(state, command.sku)
     if product is None:
         return UnknownSku(short(command.sku))
@@ -87,11 +87,11 @@ def withdraw_product(state: State, command: WithdrawProduct, moment: Moment) -> 
         product.is_withdrawn = True
         product.revision += 1
         state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
-        moment.tell(state, "product.withdrawn", command.sku)
+        moment.emit(state, "product.withdrawn", command.sku)
     return ProductStored(command.sku, product.revision)
 
 
-def adjust_stock(state: State, command: AdjustStock, moment: Moment) -> SingleResult:
+def adjust_stock(state: State, command: AdjustStock, moment: CommandContext) -> SingleResult:
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     if not 0 < abs(command.delta) <= ADJUSTMENT_MAX:
@@ -113,7 +113,7 @@ def adjust_stock(state: State, command: AdjustStock, moment: Moment) -> SingleRe
     product.received += command.delta
     state.put(key, records.encode(new_adjustment(command, product.on_hand, moment.now_ms)))
     state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
-    moment.tell(state, "stock.adjusted", command.sku)
+    moment.emit(state, "stock.adjusted", command.sku)
     return StockAdjusted(command.sku, product.on_hand)
 
 
@@ -129,7 +129,7 @@ def repeat_adjustment(command: AdjustStock, booked: Adjustment) -> SingleResult:
     return AdjustmentDiffers(command.sku, command.reference, booked.delta)
 
 
-def register_customer(state: State, command: RegisterCustomer, moment: Moment) -> SingleResult:
+def register_customer(state: State, command: RegisterCustomer, moment: CommandContext) -> SingleResult:
     if not is_identifier(command.customer):
         return identifier_refusal("customer")
     refusal = check_name(command.name)
@@ -146,12 +146,12 @@ def register_customer(state: State, command: RegisterCustomer, moment: Moment) -
     state.put(key, records.encode(Customer(command.name, moment.now_ms)))
     state.put(name_key, command.customer.encode())
     count(state, customers=1)
-    moment.tell(state, "customer.registered", command.customer, command.customer)
+    moment.emit(state, "customer.registered", command.customer, command.customer)
     return CustomerRegistered(command.customer)
 
 
 def find_product(state: State, sku: str) -> Product | None:
-    """None also for what can't be a sku: it is as unknown as any other."""
+    """Return the product, or None if it does not exist or ``sku`` is not a valid ID."""
     stored = state.get(keys.PRODUCT + sku.encode()) if may_be_stored(sku) else None
     return None if stored is None else records.decode_product(stored)
 

@@ -1,4 +1,4 @@
-"""A customer's cart, and the check-out that makes an order of it at the price she saw."""
+"""Command handlers for carts, tax and shipping settings, and checkout."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replog.state_machine import State
 from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetCart, SetTerms, Wanted
 from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, PRICE_MINOR_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import ordered_minor, price_of, shipping_of
 from shop_sm.model.records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
 from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, may_be_stored, short
@@ -38,7 +38,7 @@ def set_cart(state: State, command: SetCart) -> SingleResult:
 
 
 def fill_cart(state: State, command: FillCart) -> SingleResult:
-    """Stock is not asked for: a cart reserves nothing, and what is gone by then the check-out says."""
+    """Set quantities in a customer's cart. A cart reserves no stock, so availability is checked only at checkout."""
     customer, lines = command.customer, command.lines
     if len(lines) > LINES_MAX:
         return InvalidField("lines", f"must be at most {LINES_MAX}")
@@ -82,8 +82,8 @@ def set_terms(state: State, command: SetTerms) -> SingleResult:
     return TermsSet(command.currency)
 
 
-def check_out(state: State, command: CheckOut, moment: Moment) -> SingleResult:
-    """An order like any other, with what the terms add to it; the cart it came from is empty then."""
+def check_out(state: State, command: CheckOut, moment: CommandContext) -> SingleResult:
+    """Place an order with tax and shipping added, and empty the cart that it came from."""
     plain = PlaceOrder(command.order, command.customer, command.lines, 0, command.pay_within_ms)
     if not is_identifier(command.order):
         return identifier_refusal("order")
@@ -141,7 +141,7 @@ def repeat_check_out(command: CheckOut, plain: PlaceOrder, order: Order) -> Sing
 
 
 def changed_product(command: CheckOut, basket: orders.Basket) -> ProductChanged | None:
-    """The first that is not as the customer saw it."""
+    """Return a refusal for the first product that has changed since the customer saw it, or None."""
     for line, product, revision in zip(command.lines, basket.products.values(), command.revisions, strict=False):
         if revision != product.revision:
             return ProductChanged(line.sku, product.revision)

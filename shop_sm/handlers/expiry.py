@@ -1,22 +1,22 @@
-"""Orders that nobody paid give their goods back, by log time and a few per command.
+"""Expire unpaid orders by log time and return their goods to stock.
 
-Log time moves only with commands, so expiry is work done ahead of a command: at most ``EXPIRED_PER_COMMAND_MAX``
-orders, soonest due first. ``Moment.next_due`` is a lower bound of every due time, kept by placing and raised here.
-While it lies in the future, which is nearly always, that is all.
+Log time advances only with commands, so expiry runs before each command. It closes at most
+``EXPIRED_PER_COMMAND_MAX`` orders, earliest deadline first. ``CommandContext.next_due`` is a lower bound on all
+deadlines: placing an order lowers it, and expiry raises it. It is nearly always in the future, so no scan is needed.
 """
 
 from __future__ import annotations
 
 from replog.state_machine import State
 from shop_sm.model import keys
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.order_status import Status
 
 from .orders import find_order, move
 
 
-def expire_orders(state: State, moment: Moment, orders_max: int) -> int:
-    """Closes up to ``orders_max`` orders that are due; answers how many."""
+def expire_orders(state: State, moment: CommandContext, orders_max: int) -> int:
+    """Expire up to ``orders_max`` overdue orders and return how many were expired."""
     now = keys.due(moment.now_ms)
     if moment.next_due > now:
         return 0
@@ -30,10 +30,10 @@ def expire_orders(state: State, moment: Moment, orders_max: int) -> int:
 
 
 def due_orders(state: State, first_due: bytes, now: bytes, orders_max: int) -> tuple[list[str], bytes]:
-    """The orders to close, and the due time of the first one left. Nothing is changed while the scan is open.
+    """Return the IDs of the orders to expire and the next remaining deadline. The scan does not modify the state.
 
-    None is due before ``first_due``: the scan begins there, and not where thousands of keys have just been deleted,
-    which it would read one by one.
+    No order is due before ``first_due``, so the scan starts there. Starting earlier would step through thousands of
+    recently deleted keys one by one.
     """
     overdue: list[str] = []
     for key, order_id in state.scan(keys.UNPAID, start=keys.UNPAID + first_due):

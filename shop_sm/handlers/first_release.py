@@ -5,7 +5,7 @@ it before the upgrade. These rules differ from today's:
 
 - An identifier is any 1 to 64 printable ASCII characters without a blank.
 - A currency is any three capital letters.
-- A payment for an order that is over is refused. Today it is accepted and owed back.
+- A payment for an expired or cancelled order is refused. Today it is accepted and a refund is due.
 - Payment references are not recorded, so one reference can pay several orders.
 
 Only the writes matter. No client can ask for the reply to such a command.
@@ -43,7 +43,7 @@ from shop_sm.limits import (
     SWEEP_MAX,
 )
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment, moment_of
+from shop_sm.model.context import CommandContext, load_context
 from shop_sm.model.records import Adjustment, Customer, Product
 from shop_sm.model.validation import check_name, may_be_stored
 from shop_sm.order_status import Action, Status
@@ -58,17 +58,17 @@ def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
         command = decode_command(payload)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return
-    moment = moment_of(state, time_ms)
+    moment = load_context(state, time_ms)
     expire_orders(state, moment, EXPIRED_PER_COMMAND_MAX)
     if not isinstance(command, Batch):
         _run(state, command, moment)
     elif len(command.commands) <= BATCH_COMMANDS_MAX:
         for single in command.commands:
             _run(state, single, moment)
-    moment.keep(state)
+    moment.save(state)
 
 
-def _run(state: State, command: Command, moment: Moment) -> None:
+def _run(state: State, command: Command, moment: CommandContext) -> None:
     match command:
         case PlaceOrder():
             _place_order(state, command, moment)
@@ -102,7 +102,7 @@ def _is_currency(text: str) -> bool:
     return len(text) == 3 and text.isascii() and text.isalpha() and text.isupper()
 
 
-def _place_order(state: State, command: PlaceOrder, moment: Moment) -> None:
+def _place_order(state: State, command: PlaceOrder, moment: CommandContext) -> None:
     if not _is_identifier(command.order) or orders.find_order(state, command.order) is not None:
         return
     if orders.check_order(state, command) is not None:
@@ -112,7 +112,7 @@ def _place_order(state: State, command: PlaceOrder, moment: Moment) -> None:
         orders.enter_order(state, command.order, orders.new_order(command, basket, moment), basket, moment)
 
 
-def _pay_order(state: State, command: PayOrder, moment: Moment) -> None:
+def _pay_order(state: State, command: PayOrder, moment: CommandContext) -> None:
     order = orders.find_order(state, command.order)
     if not _is_identifier(command.reference) or order is None or order.status is not Status.PLACED:
         return
@@ -147,7 +147,7 @@ def _put_product(state: State, command: PutProduct) -> None:
     state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
 
 
-def _adjust_stock(state: State, command: AdjustStock, moment: Moment) -> None:
+def _adjust_stock(state: State, command: AdjustStock, moment: CommandContext) -> None:
     product = catalogue.find_product(state, command.sku)
     if not _is_identifier(command.reference) or not 0 < abs(command.delta) <= ADJUSTMENT_MAX or product is None:
         return
@@ -159,7 +159,7 @@ def _adjust_stock(state: State, command: AdjustStock, moment: Moment) -> None:
         state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
 
 
-def _register_customer(state: State, command: RegisterCustomer, moment: Moment) -> None:
+def _register_customer(state: State, command: RegisterCustomer, moment: CommandContext) -> None:
     if not _is_identifier(command.customer) or check_name(command.name) is not None:
         return
     key, name_key = keys.CUSTOMER + command.customer.encode(), keys.NAME + command.name.encode()

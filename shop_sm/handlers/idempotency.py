@@ -1,4 +1,4 @@
-"""Requests under an idempotency key: asked again within a day they are answered as before, whatever the answer was."""
+"""Idempotency keys: a request repeated within 24 hours returns its first result, even if that was a refusal."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from replog.state_machine import State
 from shop_sm.commands import Once, SingleCommand
 from shop_sm.limits import REPLIES_FORGOTTEN_PER_COMMAND_MAX, REPLY_KEPT_MS
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
-from shop_sm.model.records import KeptReply
+from shop_sm.model.context import CommandContext
+from shop_sm.model.records import CachedReply
 from shop_sm.model.validation import identifier_refusal, is_identifier
 from shop_sm.results import InvalidField, KeyReused, Result, SingleResult, encode_result
 from shop_sm.results import decode_result as decode
@@ -18,9 +18,12 @@ REQUEST_BYTES = 16
 
 
 def run_once(
-    state: State, once: Once, moment: Moment, run: Callable[[State, SingleCommand, Moment], SingleResult]
+    state: State,
+    once: Once,
+    moment: CommandContext,
+    run: Callable[[State, SingleCommand, CommandContext], SingleResult],
 ) -> Result:
-    """The kept answer, or that of ``run``, which is kept then."""
+    """Return the cached result for the idempotency key, or call ``run`` and cache its result."""
     if not is_identifier(once.customer):
         return identifier_refusal("customer")
     if not is_identifier(once.key):
@@ -30,23 +33,23 @@ def run_once(
     key = keys.reply(once.customer, once.key)
     stored = state.get(key)
     if stored is not None:
-        kept = records.decode_reply(stored)
-        if moment.now_ms < kept.until_ms:
-            return decode(kept.reply) if kept.request == once.request else KeyReused(once.key)
-        forget(state, key, kept.until_ms)
+        cached = records.decode_reply(stored)
+        if moment.now_ms < cached.until_ms:
+            return decode(cached.reply) if cached.request == once.request else KeyReused(once.key)
+        delete_reply(state, key, cached.until_ms)
     if moment.next_forgotten <= keys.due(moment.now_ms):
-        forget_some(state, moment)
+        delete_expired_replies(state, moment)
     result = run(state, once.command, moment)
     until_ms = moment.now_ms + REPLY_KEPT_MS
-    state.put(key, records.encode(KeptReply(once.request, encode_result(result), until_ms)))
+    state.put(key, records.encode(CachedReply(once.request, encode_result(result), until_ms)))
     until = keys.due(until_ms)
     state.put(keys.REPLY_UNTIL + until + key[1:], b"")
     moment.next_forgotten = min(moment.next_forgotten, until)
     return result
 
 
-def forget_some(state: State, moment: Moment) -> None:
-    """Removes the oldest that are over; each new one removes up to two, so they never pile up."""
+def delete_expired_replies(state: State, moment: CommandContext) -> None:
+    """Delete the oldest expired replies. Each new reply deletes up to two, so expired ones never accumulate."""
     now = keys.due(moment.now_ms)
     over: list[bytes] = []
     next_forgotten = keys.NEVER_DUE
@@ -62,6 +65,6 @@ def forget_some(state: State, moment: Moment) -> None:
     moment.next_forgotten = next_forgotten
 
 
-def forget(state: State, key: bytes, until_ms: int) -> None:
+def delete_reply(state: State, key: bytes, until_ms: int) -> None:
     state.delete(key)
     state.delete(keys.REPLY_UNTIL + keys.due(until_ms) + key[1:])

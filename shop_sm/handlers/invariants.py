@@ -1,13 +1,14 @@
-"""The shop's invariants, checked record by record, and books that must balance.
+"""Check the shop's invariants, record by record and with double-entry bookkeeping.
 
-A walk over all records checks each against itself and against the records it points to, and books what it shows on
-accounts: a product books its reserved units, each placed order takes its quantities off again, and so on. What is
-booked from two sides sums to zero. ``find_violations`` walks a whole state with an account for each sku and day and
-names what does not balance. On a running replica the walk goes in pages (``audit_page``), and the accounts are folded:
-each amount is multiplied by the checksum of its account's name, so a page answers a handful of numbers, and amounts
-under different names don't cancel out. The sums mean something only if all pages came from one state.
+A scan checks each record against itself and the records it refers to, and posts its amounts to accounts. For example,
+a product adds its reserved units and each placed order subtracts its quantities, so every account must sum to zero.
 
-The rules are numbered; ``docs/SHOP.md`` has the same numbers.
+``find_violations`` scans a whole state with one account per SKU and day, and reports each account that does not
+balance. ``audit_page`` scans a running replica one page at a time and merges all accounts of a kind. It weights each
+amount with the checksum of the account's name, so a page returns only a few numbers, and errors in different accounts
+do not cancel out. The sums are meaningful only if all pages were read from the same state.
+
+The rule numbers (S1, S2, ...) match those in ``docs/SHOP.md``.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from replog.state_machine import StateView
 from shop_sm.answers import AuditPage
 from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import moment_of
+from shop_sm.model.context import load_context
 from shop_sm.model.pricing import lines_left, owed_for_parts, total_of, units_left
 from shop_sm.order_status import HOLDING, Holding, Status
 
@@ -32,13 +33,13 @@ MODULUS = 2**61 - 1
 
 
 class Books(Protocol):
-    """Where the walk books; ``account`` is a kind, ``name`` tells its accounts apart."""
+    """The accounts to which an audit posts amounts. ``account`` is the kind; ``name`` is one account of that kind."""
 
     def book(self, account: str, name: bytes, amount: int) -> None: ...
 
 
 class ExactBooks:
-    """One account a name."""
+    """Audit accounts with a separate balance for each account name."""
 
     def __init__(self) -> None:
         self.accounts: dict[tuple[str, bytes], int] = {}
@@ -53,7 +54,7 @@ class ExactBooks:
 
 
 class FoldedBooks:
-    """One number a kind of account."""
+    """Audit accounts with one checksum-weighted balance for each kind of account."""
 
     def __init__(self) -> None:
         self.balances: dict[str, int] = {}
@@ -64,7 +65,7 @@ class FoldedBooks:
 
 
 def find_violations(view: StateView) -> Iterator[str]:
-    """Everything that must never be and is, in a whole state."""
+    """Scan the whole state and yield a message for each invariant violation."""
     books = ExactBooks()
     for key, value in view.scan():
         yield from check_record(view, key, value, books)
@@ -72,7 +73,7 @@ def find_violations(view: StateView) -> Iterator[str]:
 
 
 def audit_page(view: StateView, cursor: bytes, limit: int) -> AuditPage:
-    """The next ``limit`` records behind ``cursor``."""
+    """Check up to ``limit`` records after ``cursor`` against the invariants."""
     books = FoldedBooks()
     violations: list[str] = []
     record_count = 0
@@ -89,7 +90,7 @@ def audit_page(view: StateView, cursor: bytes, limit: int) -> AuditPage:
 def check_record(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     check = CHECKS.get(key[:1])
     if check is None:
-        yield f"{key!r} is no key of the shop"
+        yield f"{key!r} is not a valid shop key"
         return
     try:
         yield from check(view, key, value, books)
@@ -121,19 +122,19 @@ def check_customer(view: StateView, key: bytes, value: bytes, books: Books) -> I
     customer = records.decode_customer(value)
     books.book("customer count", b"", 1)  # S9
     if view.get(keys.NAME + customer.name.encode()) != key[1:]:  # S8
-        yield f"customer {key[1:].decode()}: the name {customer.name!r} leads elsewhere"
+        yield f"customer {key[1:].decode()}: the name index entry for {customer.name!r} does not point to this customer"
 
 
 def check_payment(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     stored = view.get(keys.ORDER + value)
     if stored is None or records.decode_order(stored).payment.encode() != key[1:]:  # S11
-        yield f"payment {key[1:].decode()!r} leads to {value.decode()}, which it did not pay"
+        yield f"payment {key[1:].decode()!r} points to order {value.decode()}, which it did not pay"
 
 
 def check_name(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     stored = view.get(keys.CUSTOMER + value)
     if stored is None or records.decode_customer(stored).name.encode() != key[1:]:  # S8
-        yield f"name {key[1:].decode()!r} leads to {value.decode()}, who is not called so"
+        yield f"name {key[1:].decode()!r} points to customer {value.decode()}, who is missing or has another name"
 
 
 def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
@@ -157,8 +158,8 @@ def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
         yield f"order {name}: missing in the list of its customer"
     if view.get(keys.CUSTOMER + order.customer.encode()) is None:
         yield f"order {name}: of an unknown customer {order.customer}"
-    if order.status is Status.PLACED and moment_of(view, 0).next_due > index_key(order)[1:9]:  # S10
-        yield f"order {name}: due before anything is said to be due"
+    if order.status is Status.PLACED and load_context(view, 0).next_due > index_key(order)[1:9]:  # S10
+        yield f"order {name}: its deadline is earlier than the stored earliest deadline"
     book_order(order, books)
 
 
@@ -203,7 +204,7 @@ def check_status_entry(view: StateView, key: bytes, value: bytes, books: Books) 
     books.book("list entries", b"status", -1)  # S7
     stored = view.get(keys.ORDER + value)
     if stored is None or index_key(records.decode_order(stored)) != key:
-        yield f"list entry {key!r} leads to {value.decode()}, which does not stand there"
+        yield f"status index entry {key!r} points to order {value.decode()}, which does not match it"
 
 
 def check_customer_entry(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
@@ -212,13 +213,13 @@ def check_customer_entry(view: StateView, key: bytes, value: bytes, books: Books
     stored = view.get(keys.ORDER + value)
     order = None if stored is None else records.decode_order(stored)
     if order is None or (order.customer.encode(), order.position) != (customer, position):
-        yield f"list entry {key!r} leads to {value.decode()}, which is not that customer's"
+        yield f"customer index entry {key!r} points to order {value.decode()}, which does not match it"
 
 
 def check_moment(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    books.book("events", b"", -min(max(moment_of(view, 0).next_event - 1, 0), EVENTS_KEPT))  # S14
+    books.book("events", b"", -min(max(load_context(view, 0).next_event - 1, 0), EVENTS_KEPT))  # S14
     if len(value) not in (keys.DUE_BYTES, 2 * keys.DUE_BYTES, 3 * keys.DUE_BYTES):
-        yield f"what is due next is {value!r}"
+        yield f"the record of the next deadlines has an invalid length: {value!r}"
 
 
 def check_counts(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
@@ -232,37 +233,37 @@ def check_event(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
     event = records.decode_event(value)
     books.book("events", b"", 1)  # S14
     if event.kind.startswith("order.") and view.get(keys.ORDER + event.subject.encode()) is None:  # S14
-        yield f"event {int.from_bytes(key[1:], 'big')}: {event.kind} of {event.subject}, which is not there"
+        yield f"event {int.from_bytes(key[1:], 'big')}: {event.kind} of {event.subject}, which does not exist"
 
 
 def check_reader(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
-    if int.from_bytes(value, "big") >= moment_of(view, 0).next_event:  # S14
-        yield f"reader {key[1:].decode()!r} is done with an event that has not happened"
+    if int.from_bytes(value, "big") >= load_context(view, 0).next_event:  # S14
+        yield f"reader {key[1:].decode()!r} has acknowledged an event that does not exist yet"
 
 
 def check_reply(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     until_ms = records.decode_reply(value).until_ms
     books.book("kept replies", key[1:], 1)  # S13
     if view.get(keys.REPLY_UNTIL + keys.due(until_ms) + key[1:]) is None:  # S13
-        yield f"the reply under {key!r} is never forgotten"
+        yield f"the cached reply under {key!r} has no entry in the expiry index"
 
 
 def check_reply_until(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     books.book("kept replies", key[1 + keys.DUE_BYTES :], -1)  # S13
-    if key[1 : 1 + keys.DUE_BYTES] < moment_of(view, 0).next_forgotten:  # S13
-        yield f"the reply under {key[1 + keys.DUE_BYTES :]!r} is to be forgotten before anything is said to be"
+    if key[1 : 1 + keys.DUE_BYTES] < load_context(view, 0).next_forgotten:  # S13
+        yield f"the cached reply under {key[1 + keys.DUE_BYTES :]!r} expires before the stored earliest expiry"
 
 
 def check_login(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     records.decode_login(value)
     if view.get(keys.CUSTOMER + key[1:]) is None:  # S8
-        yield f"a login of {key[1:].decode()!r}, who is no customer"
+        yield f"a login exists for unknown customer {key[1:].decode()!r}"
 
 
 def check_cart(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     cart = records.decode_cart(value)
     if view.get(keys.CUSTOMER + key[1:]) is None:  # S15
-        yield f"a cart of {key[1:].decode()!r}, who is no customer"
+        yield f"a cart exists for unknown customer {key[1:].decode()!r}"
     for sku, quantity in cart.quantities.items():
         if not 0 < quantity <= QUANTITY_MAX or view.get(keys.PRODUCT + sku.encode()) is None:  # S15
             yield f"the cart of {key[1:].decode()!r} holds {quantity} of {sku!r}"

@@ -1,4 +1,4 @@
-"""Single things of the shop as a query answers them: a product, an order, a customer, a cart."""
+"""Query handlers that look up a single product, order, customer or cart."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def line_answers(order: Order) -> list[LineAnswer]:
 
 
 def charges_of(order: Order) -> tuple[int, int, int, list[CancellationAnswer], str]:
-    """Rate, tax, shipping, cancelled parts, and where it goes."""
+    """Return an order's tax rate, tax, shipping charge, partial cancellations and shipping address."""
     if not isinstance(order, ChargedOrder):
         return 0, 0, 0, [], ""
     goods = sum(line.price_minor * units for line, units in zip(order.lines, units_left(order), strict=True))
@@ -101,7 +101,7 @@ def charges_of(order: Order) -> tuple[int, int, int, list[CancellationAnswer], s
 
 
 def find_customer(view: StateView, query: CustomerQuery | LoginQuery) -> CustomerAnswer | NotFound:
-    """By id, or by exact name."""
+    """Find a customer by ID or, if the ID is empty, by exact name."""
     customer = query.customer
     if not customer and check_name(query.name) is None:
         customer = (view.get(keys.NAME + query.name.encode()) or b"").decode()
@@ -124,7 +124,7 @@ def find_login(view: StateView, query: LoginQuery) -> LoginAnswer | NotFound:
 
 
 def cart_answer(view: StateView, query: CartQuery) -> CartAnswer | InvalidQuery:
-    """A customer's cart, or lines that somebody keeps elsewhere; what is no product any more is left out."""
+    """Price a customer's stored cart, or the lines given in the query. Unknown products are omitted."""
     if len(query.lines) > LINES_MAX or not all(0 < line.quantity <= QUANTITY_MAX for line in query.lines):
         return InvalidQuery("lines", f"must be at most {LINES_MAX}, of 1 to {QUANTITY_MAX} each")
     cart = Cart(0, {line.sku: line.quantity for line in query.lines})
@@ -145,7 +145,7 @@ def terms_answer(view: StateView, currency: str) -> TermsAnswer:
 
 
 def priced(view: StateView, revision: int, wanted: list[Wanted]) -> CartAnswer:
-    """What a check-out would cost."""
+    """Compute the price of ``wanted`` at checkout, including tax and shipping."""
     found = [(find_product(view, one.sku), one) for one in wanted]
     lines = [CartLine(product_answer(one.sku, product), one.quantity) for product, one in found if product is not None]
     if not lines or any(line.product.currency != lines[0].product.currency for line in lines):

@@ -1,9 +1,8 @@
-"""Orders: placed all lines or none, then moved along their life cycle.
+"""Command handlers that place orders and move them through their life cycle.
 
-Owns the order records, their two indexes, the reservation of goods and the totals of the day: whatever an order
-changes is changed here, in ``place_order`` and ``move``. Placing an order of three lines is what this state machine
-does most; it costs three reads and one more a line, and four writes and one more a line. With listeners it is two
-writes more.
+This module maintains the order records, their two indexes, stock reservations and the daily totals, in
+``place_order`` and ``move``. Placing an order, typically of three lines, is the hot path. It costs three reads and
+four writes, plus one read and one write per line. The change feed adds two writes when it is enabled.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from shop_sm.limits import (
     QUANTITY_MAX,
 )
 from shop_sm.model import keys, records
-from shop_sm.model.context import Moment
+from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import lines_left, ordered_minor, paid_minor
 from shop_sm.model.records import Day, Line, Order, Product, TriedOrder
 from shop_sm.model.validation import identifier_refusal, is_identifier, may_be_stored, short
@@ -66,11 +65,11 @@ EVENTS = {
     Status.REFUND_DUE: "order.refund_due",
     Status.REFUNDED: "order.refunded",
 }
-"""What is told when an order comes to a status."""
+"""The kind of event that is emitted when an order enters each status."""
 
 
 class Basket(msgspec.Struct, gc=False):
-    """An order's goods, found and reserved but not written. ``products`` is by key."""
+    """An order's lines with their stock reserved in memory, not yet written. ``products`` is indexed by state key."""
 
     products: dict[bytes, Product]
     lines: list[Line]
@@ -79,7 +78,7 @@ class Basket(msgspec.Struct, gc=False):
     currency: str
 
 
-def place_order(state: State, command: PlaceOrder, moment: Moment) -> SingleResult:
+def place_order(state: State, command: PlaceOrder, moment: CommandContext) -> SingleResult:
     if not is_identifier(command.order):
         return identifier_refusal("order")
     order_id = command.order.encode()
@@ -95,8 +94,8 @@ def place_order(state: State, command: PlaceOrder, moment: Moment) -> SingleResu
     return enter_order(state, command.order, new_order(command, basket, moment), basket, moment)
 
 
-def new_order(command: PlaceOrder, basket: Basket, moment: Moment) -> Order:
-    """Not written, and without its place in the books."""
+def new_order(command: PlaceOrder, basket: Basket, moment: CommandContext) -> Order:
+    """Build an order record in memory. ``enter_order`` assigns its position and writes it."""
     return Order(
         b"",
         command.customer,
@@ -110,8 +109,8 @@ def new_order(command: PlaceOrder, basket: Basket, moment: Moment) -> Order:
     )
 
 
-def enter_order(state: State, name: str, order: Order, basket: Basket, moment: Moment) -> SingleResult:
-    """Gives a new order its number in its day, and writes it with its goods and its places in the lists."""
+def enter_order(state: State, name: str, order: Order, basket: Basket, moment: CommandContext) -> SingleResult:
+    """Number a new order within its day, then write the order, its stock reservations and its index entries."""
     day_key = keys.day_key(order.booked_day or min(moment.now_ms // DAY_MS, DAY_MAX), basket.currency)
     day = records.decode_day(state.get(day_key) or NO_DAY)
     number = day.placed_count
@@ -134,14 +133,14 @@ def enter_order(state: State, name: str, order: Order, basket: Basket, moment: M
     if due < moment.next_due:
         moment.next_due = due
     if moment.next_event:
-        moment.tell(state, EVENTS[PLACED], name, order.customer)
+        moment.emit(state, EVENTS[PLACED], name, order.customer)
     return OrderPlaced(
         name, order.total_minor, basket.currency, basket.units, order.placed_ms, order.placed_ms + order.pay_within_ms
     )
 
 
 def check_order(state: State, command: PlaceOrder) -> SingleResult | None:
-    """Everything that can be refused without looking at a product."""
+    """Validate the parts of an order that do not depend on products. Return a refusal or None."""
     if not 0 < len(command.lines) <= LINES_MAX:
         return InvalidField("lines", f"must be 1 to {LINES_MAX}")
     if not 0 <= command.booked_day <= DAY_MAX:
@@ -155,7 +154,7 @@ def check_order(state: State, command: PlaceOrder) -> SingleResult | None:
 
 
 def fill_basket(state: State, wanted: list[Wanted]) -> Basket | SingleResult:
-    """The goods of all lines, moved from on hand to reserved; or the first line's refusal. Nothing is written here."""
+    """Reserve the stock for all lines in memory, or return the refusal for the first bad line. Writes nothing."""
     products: dict[bytes, Product] = {}
     lines: list[Line] = []
     total_minor = units = 0
@@ -191,7 +190,7 @@ def fill_basket(state: State, wanted: list[Wanted]) -> Basket | SingleResult:
 
 
 def repeat_order(command: PlaceOrder, order: Order) -> SingleResult:
-    """The first answer again if it is the same order; every part of that answer is in the record."""
+    """Handle a reused order ID: rebuild the first result if the content matches, or return ``OrderDiffers``."""
     wanted = [(line.sku, line.quantity) for line in command.lines]
     is_same = (
         command.customer == order.customer
@@ -203,7 +202,7 @@ def repeat_order(command: PlaceOrder, order: Order) -> SingleResult:
 
 
 def order_placed(order_id: str, order: Order) -> OrderPlaced:
-    """As it was placed, whatever of it was cancelled since."""
+    """Rebuild the result of placing the order, ignoring later cancellations."""
     return OrderPlaced(
         order_id,
         ordered_minor(order),
@@ -214,8 +213,11 @@ def order_placed(order_id: str, order: Order) -> OrderPlaced:
     )
 
 
-def pay_order(state: State, command: PayOrder, moment: Moment) -> SingleResult:
-    """Takes exactly the order's total, once, under a reference of its own; of an order that is over it is owed back."""
+def pay_order(state: State, command: PayOrder, moment: CommandContext) -> SingleResult:
+    """Record the one payment of an order. The amount must be exact, and the reference must not have paid another order.
+
+    If the order has expired or was cancelled, the payment is recorded and a refund is due.
+    """
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     order = find_order(state, command.order)
@@ -246,7 +248,7 @@ def pay_order(state: State, command: PayOrder, moment: Moment) -> SingleResult:
 
 
 def try_payment(state: State, command: TryPayment) -> SingleResult:
-    """Only for a placed order: of one that is over, nobody would let the money go."""
+    """Record a payment attempt. The order must be ``PLACED``; otherwise the authorisation would never be released."""
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     order = find_order(state, command.order)
@@ -264,7 +266,7 @@ def try_payment(state: State, command: TryPayment) -> SingleResult:
 
 
 def paid(order_id: str, order: Order) -> OrderAdvanced | RefundOwed:
-    """What the order's payment is answered, at first and again."""
+    """Return the result of an order's payment, which is the same for the first command and for retries."""
     if order.paid_ms:
         return OrderAdvanced(order_id, Status.PAID, order.paid_ms)
     return RefundOwed(order_id, order.payment)
@@ -275,10 +277,10 @@ def money_of_day(state: State, order: Order) -> int:
     return day.revenue_minor + day.refund_due_minor
 
 
-def advance_order(state: State, order_id: str, action: Action, moment: Moment, units: int = -1) -> SingleResult:
-    """Takes one step of the life cycle other than payment, or says why there is none from here.
+def advance_order(state: State, order_id: str, action: Action, moment: CommandContext, units: int = -1) -> SingleResult:
+    """Apply a status transition other than payment, or return a refusal if the current status does not allow it.
 
-    Whatever is cancelled of an order makes it fewer ``units``, so their number tells whether it is as it was seen.
+    Every partial cancellation lowers the order's unit count, so comparing ``units`` detects a concurrent change.
     """
     order = find_order(state, order_id)
     if order is None:
@@ -292,8 +294,8 @@ def advance_order(state: State, order_id: str, action: Action, moment: Moment, u
     return OrderAdvanced(order_id, status, moment.now_ms)
 
 
-def move(state: State, order_id: str, order: Order, status: Status, moment: Moment) -> None:
-    """Puts an order at ``status`` and with it its goods, its day's totals, its index entry and its times."""
+def move(state: State, order_id: str, order: Order, status: Status, moment: CommandContext) -> None:
+    """Set an order's status and update its stock, daily totals, index entry and timestamps to match."""
     before = order.status
     move_goods(state, lines_left(order), HOLDING[before], HOLDING[status])
     move_totals(state, order, before, status)
@@ -303,11 +305,11 @@ def move(state: State, order_id: str, order: Order, status: Status, moment: Mome
     state.put(index_key(order), order_id.encode())
     state.put(keys.ORDER + order_id.encode(), records.encode(order))
     if moment.next_event:
-        moment.tell(state, EVENTS[status], order_id, order.customer)
+        moment.emit(state, EVENTS[status], order_id, order.customer)
 
 
 def move_goods(state: State, goods: Iterable[tuple[str, int]], before: Holding, after: Holding) -> None:
-    """``goods`` are skus and their units."""
+    """Move ``goods``, given as (SKU, units) pairs, from one stock counter to another."""
     if before is after:
         return
     for sku, quantity in goods:
@@ -357,14 +359,14 @@ def stamp(order: Order, status: Status, now_ms: int) -> None:
 
 
 def index_key(order: Order) -> bytes:
-    """Where the order stands in the lists by status."""
+    """Return the order's key in the status index."""
     if order.status is PLACED:
         return keys.UNPAID + keys.due(order.placed_ms + order.pay_within_ms) + order.position
     return keys.orders_at(order.status) + order.position
 
 
 def day_of(state: State, order: Order) -> Day:
-    """The day an order is booked on; there is one, for placing the order wrote it."""
+    """Return the totals of the order's accounting day. The record exists, because placing the order wrote it."""
     return records.decode_day(state.get(keys.day_key_of(order.position)) or NO_DAY)
 
 

@@ -1,4 +1,4 @@
-"""Answers queries from a view of the state. Every query looks at a bounded number of records."""
+"""Query handlers that read a view of the state. Each query reads a bounded number of records."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from shop_sm.answers import (
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.limits import EVENTS_KEPT, IDENTIFIER_CHARS_MAX, LOG_TIME_MS_MAX, PAGE_MAX, SCANNED_PER_QUERY_MAX
 from shop_sm.model import keys, records
-from shop_sm.model.context import moment_of
+from shop_sm.model.context import load_context
 from shop_sm.model.records import ExplainedAdjustment, Product
 from shop_sm.model.validation import may_be_stored, short
 from shop_sm.order_status import Status
@@ -184,12 +184,15 @@ def status_orders_page(view: StateView, query: StatusOrdersQuery) -> Answer:
 
 
 def time_of(order: OrderAnswer) -> tuple[int, int]:
-    """The lists have a day's orders by currency first: what a page leaves of a day in two is on the next one."""
+    """Return the key for sorting orders by time within a page.
+
+    The indexes sort a day's orders by currency first, so a day that spans two pages is sorted only within each page.
+    """
     return order.booked_day, order.placed_ms
 
 
 def orders_page(view: StateView, entries: Iterator[tuple[bytes, bytes]], prefix: bytes, limit: int) -> OrdersPage:
-    """The orders an index's entries name; the cursor is the last entry's key behind the prefix."""
+    """Load a page of orders from index entries. The cursor is the last entry's key without ``prefix``."""
     orders: list[OrderAnswer] = []
     cursor = b""
     for key, order_id in entries:
@@ -230,7 +233,7 @@ def day_totals(key: bytes, value: bytes) -> DayTotals:
 
 
 def totals(view: StateView) -> Totals:
-    """Sums the days: at most one record for each day there was an order, a few hundred a year."""
+    """Sum the daily totals. This reads one record per day and currency with orders, a few hundred per year."""
     sums: dict[str, DayTotals] = {}
     for key, value in view.scan(keys.DAY):
         day = day_totals(key, value)
@@ -261,7 +264,7 @@ def day_sum(so_far: DayTotals | None, day: DayTotals) -> DayTotals:
 def events_page(view: StateView, query: EventsQuery) -> Answer:
     if not 0 <= query.after <= LOG_TIME_MS_MAX:
         return InvalidQuery("after", "must be the number of an event, or 0")
-    next_event = moment_of(view, 0).next_event
+    next_event = load_context(view, 0).next_event
     after = query.after
     if query.reader and may_be_stored(query.reader):
         after = max(after, int.from_bytes(view.get(keys.READER + query.reader.encode(), b""), "big"))

@@ -1,7 +1,7 @@
-"""When a command runs: log time, what is due next, and the next event's number.
+"""The context of one command: log time, the next deadlines and the next event number.
 
-Read once ahead of a command and handed to what it calls, because all of it is needed by every command and each read of
-the state counts; written behind the command if it changed.
+Every command needs these values and state reads are expensive. They are therefore read once before the command,
+passed to its handlers, and written back afterwards if they changed.
 """
 
 from __future__ import annotations
@@ -15,14 +15,13 @@ from . import keys
 from .records import Event, encode
 
 
-class Moment(msgspec.Struct, gc=False):
-    """What every command needs to know.
+class CommandContext(msgspec.Struct, gc=False):
+    """The log time and the bookkeeping values that all command handlers share.
 
-    Parameters
-    ----------
-    next_due: no order that waits for its payment is due before.
-    next_event: 0 in a shop that nobody listens to: it writes no events.
-    next_forgotten: no kept reply is to be forgotten before; empty: nobody has looked.
+    Attributes:
+        next_due: A lower bound on the payment deadlines of all unpaid orders.
+        next_event: The number of the next event, or 0 if the change feed is disabled.
+        next_forgotten: A lower bound on the expiry times of all cached replies; empty before the first scan.
     """
 
     now_ms: int
@@ -31,16 +30,16 @@ class Moment(msgspec.Struct, gc=False):
     next_forgotten: bytes
     stored: bytes
 
-    def keep(self, state: State) -> None:
-        """Writes what changed."""
+    def save(self, state: State) -> None:
+        """Write the context back to the state if it changed."""
         value = self.next_due
         if self.next_event or self.next_forgotten:
             value += self.next_event.to_bytes(keys.DUE_BYTES, "big") + self.next_forgotten
         if value != self.stored:
             state.put(keys.MOMENT, value)
 
-    def tell(self, state: State, kind: str, subject: str, customer: str = "") -> None:
-        """Writes an event in the same command as the change, and forgets the one that is too old with it."""
+    def emit(self, state: State, kind: str, subject: str, customer: str = "") -> None:
+        """Append an event to the change feed, if enabled, and delete the event that leaves the retention window."""
         number = self.next_event
         if number:
             state.put(keys.event(number), encode(Event(kind, subject, customer, self.now_ms)))
@@ -49,11 +48,11 @@ class Moment(msgspec.Struct, gc=False):
             self.next_event = number + 1
 
 
-def moment_of(state: StateView, time_ms: int) -> Moment:
-    """Log time, held in the range that keys can order."""
+def load_context(state: StateView, time_ms: int) -> CommandContext:
+    """Load the command context from the state, clamping log time to the range that keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
     size = keys.DUE_BYTES
-    return Moment(
+    return CommandContext(
         min(max(time_ms, 0), LOG_TIME_MS_MAX),
         stored[:size],
         int.from_bytes(stored[size : 2 * size], "big"),

@@ -1,4 +1,4 @@
-"""Which currencies there are, and how many decimals each has: part of the state machine, like its bounds."""
+"""The supported currencies and their decimal places. This table must be identical on all replicas."""
 
 from __future__ import annotations
 
@@ -15,4 +15,4 @@ _DECIMALS_OF = {
     4: "CLF UYW",
 }
 DECIMALS = {currency: decimals for decimals, names in _DECIMALS_OF.items() for currency in names.split()}
-"""Every currency of ISO 4217 that has a minor unit, and what part of it that is."""
+"""The number of decimal places of each ISO 4217 currency that has a minor unit."""

@@ -1,30 +1,29 @@
-"""Where every record of the shop lives in the ordered map, and why there.
+"""The key layout of the shop's records in the ordered key-value state.
 
-    p <sku>                          Product            catalogue and stock together: an order touches one key a line
-    a <sku> 00 <reference>           Adjustment         the stock ledger of a product is one prefix
+    p <sku>                          Product            includes stock, so an order touches one key per line
+    a <sku> 00 <reference>           Adjustment         a product's stock ledger shares one prefix
     c <customer>                     Customer
-    n <name>                         customer id        names are unique
-    o <order>                        Order              ascending order ids append
+    n <name>                         customer id        keeps names unique
+    o <order>                        Order              ascending order IDs append
     k <customer> 00 <position>       order id           a customer's orders, newest last
-    s <status> <position>            order id           orders by status; those placed are under ``u`` instead
-    u <due> <position>               order id           unpaid orders, soonest due first
-    d <day> <currency>               Day                totals of a day; the shop's totals are the sum over days
-    r <reference>                    order id           the order a payment has paid: it pays no other
-    t                                due, event, until  nothing unpaid is due before, and no reply to be forgotten:
-                                                        spares two scans per command; between them the next event's
-                                                        number, once somebody wants to hear of them
+    s <status> <position>            order id           orders by status; placed orders are under ``u`` instead
+    u <due> <position>               order id           unpaid orders, earliest deadline first
+    d <day> <currency>               Day                daily totals; the shop's totals are their sum
+    r <reference>                    order id           the one order that a payment has paid
+    t                                due, event, until  earliest payment deadline, next event number and earliest
+                                                        reply expiry; saves two scans per command
     m                                Counts
-    w <customer>                     Login              how a customer proves who she is
+    w <customer>                     Login              a customer's credentials
     b <customer>                     Cart
-    v <currency>                     Terms              tax and shipping of a check-out
-    i <customer> 00 <key>            KeptReply          what a request with an idempotency key was answered
-    x <until> <customer> 00 <key>    nothing            the same, soonest forgotten first
-    e <number>                       Event              what has happened, in order
-    f <reader>                       number             the last event that a reader is done with
+    v <currency>                     Terms              tax and shipping settings
+    i <customer> 00 <key>            CachedReply        the reply to a request with an idempotency key
+    x <until> <customer> 00 <key>    nothing            cached replies by expiry time
+    e <number>                       Event              the change feed
+    f <reader>                       number             the last event that a reader has processed
 
-A position is (day, currency, number within both): unique, made from the ``Day`` record that the order changes anyway,
-and ascending in the order of the books. There is no counter of all orders and no record of all totals: each would be
-one more write for every order.
+A position is (day, currency, sequence number). It is unique, sorts in accounting order, and comes from the ``Day``
+record that the order updates anyway. There is no global order counter or grand total, because each would add a write
+to every order.
 """
 
 from __future__ import annotations
@@ -86,22 +85,22 @@ def split_day_key(key: bytes) -> tuple[int, str]:
 
 
 def due(at_ms: int) -> bytes:
-    """Log time as it sorts."""
+    """Encode a log time as big-endian bytes, so that keys sort by time."""
     return at_ms.to_bytes(DUE_BYTES, "big")
 
 
 def customer_orders(customer: str) -> bytes:
-    """The prefix of a customer's orders."""
+    """Return the key prefix of a customer's order index."""
     return CUSTOMER_ORDER + customer.encode() + SEPARATOR
 
 
 def adjustments(sku: str) -> bytes:
-    """The prefix of a product's stock ledger."""
+    """Return the key prefix of a product's stock ledger."""
     return ADJUSTMENT + sku.encode() + SEPARATOR
 
 
 def reply(customer: str, key: str) -> bytes:
-    """Where the answer to a request with an idempotency key is kept; each customer has keys of her own."""
+    """Return the state key of the cached reply for a customer's idempotency key."""
     return REPLY + customer.encode() + SEPARATOR + key.encode()
 
 
@@ -110,10 +109,10 @@ def event(number: int) -> bytes:
 
 
 def orders_at(status: int) -> bytes:
-    """The prefix of the orders at a status other than placed."""
+    """Return the key prefix of the order index for a status other than ``PLACED``."""
     return STATUS_ORDER + bytes((status,))
 
 
 def past(prefix: bytes) -> bytes:
-    """The first key behind all keys under ``prefix``, whose last byte is never 0xff here (ASCII, UTF-8, a status)."""
+    """Return the exclusive upper bound of the keys that start with ``prefix``, whose last byte must not be 0xff."""
     return prefix[:-1] + bytes((prefix[-1] + 1,))

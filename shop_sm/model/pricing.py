@@ -1,7 +1,7 @@
-"""What an order costs: its goods, the tax on them, and shipping.
+"""Compute the price of an order: goods, tax and shipping.
 
-Tax is computed for each line and for shipping by itself and rounded half to even, so what stands on the lines sums to
-the total, and what is owed for a cancelled piece is the difference of two such sums: nothing is lost between them.
+Tax is computed separately for each line and for shipping, and rounded half to even, so the lines add up to the total.
+The refund for a cancelled item is the difference between two such totals, so rounding loses no money.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ PPM = TAX_PPM_MAX
 
 
 def tax_minor(amount_minor: int, tax_ppm: int) -> int:
-    """Half of a minor unit goes to the even neighbour."""
+    """Return the tax on an amount in minor units, rounded half to even."""
     whole, rest = divmod(amount_minor * tax_ppm, PPM)
     return whole + (2 * rest > PPM or (2 * rest == PPM and whole % 2))
 
@@ -26,14 +26,14 @@ def with_tax(amount_minor: int, tax_ppm: int) -> int:
 
 
 def shipping_of(terms: Terms, goods_minor: int) -> int:
-    """Before tax."""
+    """Return the shipping charge, before tax, for goods worth ``goods_minor``."""
     return 0 if 0 < terms.free_from_minor <= goods_minor else terms.shipping_minor
 
 
 def shipping_of_rest(order: LargeOrder, left: list[int]) -> int:
-    """Before tax: what shipping costs when ``left`` is all that is left of the lines.
+    """Return the shipping charge, before tax, after a cancellation reduces the order's lines to ``left`` units.
 
-    It is no more than was saved on the goods, so that an order never gets dearer by what is taken off it.
+    The charge is capped at the value of the cancelled goods, so that a cancellation never raises the order's total.
     """
     goods_minor = sum(line.price_minor * count for line, count in zip(order.lines, left, strict=True))
     if goods_minor >= order.free_from_minor:
@@ -46,13 +46,13 @@ def shipping_of_rest(order: LargeOrder, left: list[int]) -> int:
 
 
 def price_of(lines: list[Line], units: list[int], tax_ppm: int, shipping_minor: int) -> int:
-    """What ``units`` of the lines cost together with shipping."""
+    """Return the price of ``units`` of each line plus shipping, including tax."""
     goods = sum(with_tax(line.price_minor * count, tax_ppm) for line, count in zip(lines, units, strict=True))
     return goods + with_tax(shipping_minor, tax_ppm)
 
 
 def units_left(order: Order) -> list[int]:
-    """Of each line, what was ordered less what was cancelled."""
+    """Return the units of each order line that have not been cancelled or returned."""
     units = [line.quantity for line in order.lines]
     for cancellation in cancellations_of(order):
         units = [left - gone for left, gone in zip(units, cancellation.units, strict=True)]
@@ -60,7 +60,7 @@ def units_left(order: Order) -> list[int]:
 
 
 def lines_left(order: Order) -> Iterator[tuple[str, int]]:
-    """Sku and units of the lines of which something is left."""
+    """Return (SKU, remaining units) for each order line that has units left."""
     if isinstance(order, ChargedOrder) and order.cancellations:
         pairs = zip(order.lines, units_left(order), strict=True)
         return ((line.sku, units) for line, units in pairs if units)
@@ -72,22 +72,22 @@ def cancellations_of(order: Order) -> list[Cancellation]:
 
 
 def total_of(order: Order) -> int:
-    """What the order's total must be."""
+    """Recompute the order's total from its lines, for comparison with the stored total."""
     if isinstance(order, ChargedOrder):
         return price_of(order.lines, units_left(order), order.tax_ppm, order.shipping_minor)
     return sum(line.quantity * line.price_minor for line in order.lines)
 
 
 def ordered_minor(order: Order) -> int:
-    """The total as it was when the order was placed."""
+    """Return the order's original total, before any partial cancellation."""
     return order.total_minor + sum(cancellation.value_minor for cancellation in cancellations_of(order))
 
 
 def paid_minor(order: Order) -> int:
-    """What one pays, or has paid, for the order: what was cancelled before the payment is not in it."""
+    """Return the amount paid or payable for the order, excluding parts cancelled before payment."""
     return order.total_minor + sum(part.value_minor for part in cancellations_of(order) if part.is_owed)
 
 
 def owed_for_parts(order: Order) -> int:
-    """For parts that were cancelled after they were paid and are not refunded."""
+    """Return the amount still to be refunded for parts that were cancelled or returned after payment."""
     return sum(part.value_minor for part in cancellations_of(order) if part.is_owed and not part.refunded_ms)

@@ -1,8 +1,8 @@
-"""What the shop keeps, one Struct a record; the tag is the record's version.
+"""The records that the shop stores, one Struct each. A Struct's tag is its format version.
 
-A record is read, changed in place and written back within one command, so records are not frozen; they never leave the
-state machine. A later version of a record gets a tag of its own and joins its decoder's union; it is written only where
-it says more than the one before, so that a shop that uses nothing new keeps the bytes it had.
+Records are mutable: a command reads one, changes it in place and writes it back. They never leave the state machine.
+A new version of a record gets a new tag and is added to its decoder's union. It is written only when its extra fields
+are needed, so a shop that uses no new feature stores the same bytes as before.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Product(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Adjustment(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """One booking of the stock ledger; ``on_hand`` after it is what its repetition answers."""
+    """An entry in the stock ledger. ``on_hand`` is the resulting stock, which a repeated command returns."""
 
     delta: int
     on_hand: int
@@ -38,7 +38,7 @@ class Adjustment(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class ExplainedAdjustment(Adjustment, array_like=True, gc=False, tag=2):
-    """An adjustment that says why."""
+    """A stock adjustment with a free-text reason."""
 
     reason: str = ""
 
@@ -49,7 +49,7 @@ class Customer(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Line(msgspec.Struct, array_like=True, gc=False):
-    """A line of an order, at the price of the catalogue when it was placed."""
+    """An order line, with the catalogue price at the time the order was placed."""
 
     sku: str
     quantity: int
@@ -57,15 +57,14 @@ class Line(msgspec.Struct, array_like=True, gc=False):
 
 
 class Order(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """An order with its payment. Times are log time in ms, 0 where it has not come to that.
+    """An order and its payment. Timestamps are log time in milliseconds, or 0 if the step has not happened.
 
-    Parameters
-    ----------
-    position: see ``keys``.
-    booked_day, pay_within_ms: as the client sent them, to tell a repetition from another order.
-    payment: the payment's reference; its amount is ``total_minor``, for no other is taken.
-    paid_ms: 0 also if the money came when the order was over, so that it is owed back.
-    closed_ms: when it was cancelled or expired.
+    Attributes:
+        position: The order's day, currency and sequence number; see ``keys``.
+        booked_day, pay_within_ms: As sent by the client, to distinguish a retry from a different order.
+        payment: The payment's reference. Its amount is ``total_minor``, because any other amount is refused.
+        paid_ms: Also 0 if the payment arrived after the order was closed and must be refunded.
+        closed_ms: When the order was cancelled or expired.
     """
 
     position: bytes
@@ -86,13 +85,14 @@ class Order(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Cancellation(msgspec.Struct, array_like=True, gc=False):
-    """A part of an order that was cancelled.
+    """A partial cancellation or return of an order.
 
-    Parameters
-    ----------
-    units: taken off each line, in the order of the lines.
-    value_minor: what they cost, tax included; ``total_minor`` is the order's total right after.
-    is_owed: it was paid for, so its money goes back; ``refunded_ms`` is when that was done, 0 before.
+    Attributes:
+        units: The units removed from each line, in line order.
+        value_minor: The value of those units, including tax.
+        total_minor: The order's total immediately afterwards.
+        is_owed: Whether the units had been paid for and must be refunded.
+        refunded_ms: When the refund was recorded, or 0.
     """
 
     reference: str
@@ -105,9 +105,9 @@ class Cancellation(msgspec.Struct, array_like=True, gc=False):
 
 
 class ChargedOrder(Order, array_like=True, gc=False, tag=2):
-    """An order with tax, shipping or parts that were cancelled: ``total_minor`` and ``units`` are of what is left.
+    """An order with tax, shipping or partial cancellations. ``total_minor`` and ``units`` exclude cancelled parts.
 
-    ``tax_ppm`` is on top of each line and of shipping, each rounded for itself (``pricing``).
+    ``tax_ppm`` is added to each line and to shipping, and each is rounded separately (see ``pricing``).
     """
 
     tax_ppm: int = 0
@@ -117,27 +117,29 @@ class ChargedOrder(Order, array_like=True, gc=False, tag=2):
 
 
 class LargeOrder(ChargedOrder, array_like=True, gc=False, tag=3):
-    """An order that was sent for nothing because its goods came to ``free_from_minor``; else it was
-    ``full_shipping_minor``, which is due when less than that is left."""
+    """An order that got free shipping because its goods cost at least ``free_from_minor``.
+
+    ``full_shipping_minor`` is charged if partial cancellations take the goods below that threshold.
+    """
 
     free_from_minor: int = 0
     full_shipping_minor: int = 0
 
 
 class NamedOrder(LargeOrder, array_like=True, gc=False, tag=4):
-    """An order, large or not (``free_from_minor`` is 0 then), with the ``names`` that its lines had."""
+    """An order that stores its products' ``names``. ``free_from_minor`` is 0 unless it got free shipping."""
 
     names: list[str] = []
 
 
 class TriedOrder(NamedOrder, array_like=True, gc=False, tag=5):
-    """An order for which money may be set aside under the references in ``tried``; of older ones there are no names."""
+    """An order with the references of its payment attempts in ``tried``. ``names`` is empty for older orders."""
 
     tried: list[str] = []
 
 
 class Login(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """``epoch`` is in every session's token: when it grows all sessions end."""
+    """A customer's credentials. Each session token contains ``epoch``, so incrementing it revokes all sessions."""
 
     password_hash: str
     is_merchant: bool
@@ -145,22 +147,22 @@ class Login(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Cart(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """``quantities`` is by sku, in the order in which they came; ``revision`` grows with each change."""
+    """A customer's cart. ``quantities`` maps SKUs to units in insertion order. Each change increments ``revision``."""
 
     revision: int
     quantities: dict[str, int]
 
 
 class Terms(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """What is added to a check-out's goods; ``free_from_minor`` of them cost no shipping, 0: they always do."""
+    """Tax and shipping for checkouts. Goods worth ``free_from_minor`` or more ship free; 0 disables free shipping."""
 
     tax_ppm: int = 0
     shipping_minor: int = 0
     free_from_minor: int = 0
 
 
-class KeptReply(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """``request`` is a digest of what was asked, ``reply`` the encoded result."""
+class CachedReply(msgspec.Struct, array_like=True, gc=False, tag=1):
+    """The cached reply for an idempotency key. ``request`` is the request's digest, ``reply`` the encoded result."""
 
     request: bytes
     reply: bytes
@@ -168,7 +170,7 @@ class KeptReply(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Event(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """``kind`` like ``order.paid``, ``subject`` the order or sku; ``customer`` is whose order it is."""
+    """An entry in the change feed. ``kind`` is, say, ``order.paid``; ``subject`` is the order ID or SKU."""
 
     kind: str
     subject: str
@@ -179,10 +181,9 @@ class Event(msgspec.Struct, array_like=True, gc=False, tag=1):
 class Day(msgspec.Struct, array_like=True, gc=False, tag=1):
     """Totals of the orders booked on one day in one currency.
 
-    Parameters
-    ----------
-    placed_count: orders ever placed, which is the next order's number.
-    by_status: how many stand at each ``Status``.
+    Attributes:
+        placed_count: The number of orders placed so far, which is also the next order's sequence number.
+        by_status: The number of orders in each status, indexed by ``Status``.
     """
 
     placed_count: int
@@ -210,12 +211,12 @@ decode_counts = msgspec.msgpack.Decoder(Counts).decode
 decode_login = msgspec.msgpack.Decoder(Login).decode
 decode_cart = msgspec.msgpack.Decoder(Cart).decode
 decode_terms = msgspec.msgpack.Decoder(Terms).decode
-decode_reply = msgspec.msgpack.Decoder(KeptReply).decode
+decode_reply = msgspec.msgpack.Decoder(CachedReply).decode
 decode_event = msgspec.msgpack.Decoder(Event).decode
 
 
 def as_record(kind: type[Kind], order: Order) -> Kind:
-    """The same order as a version of the record that says more."""
+    """Convert an order to the later record version ``kind``, with defaults for the added fields."""
     return kind(**{name: getattr(order, name) for name in order.__struct_fields__})
 
 

@@ -1,7 +1,7 @@
-"""Orders of which money is to go back, and has not.
+"""Find the orders that have an outstanding refund.
 
-Parts that were cancelled or came back are owed whatever their order has come to since, and no list has those alone. The
-books say on which days something is owed: only orders of those are looked through, until all is found.
+A refund for a partial cancellation or return can be due in several order statuses, and no index lists these orders.
+The daily totals show which days have refunds due, so only those days are scanned, until the full amount is found.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from . import keys
 from .money import format_amount
 
 MAY_OWE = (Status.REFUND_DUE, Status.PAID, Status.SHIPPED, Status.DELIVERED, Status.REFUNDED)
-"""What is owed as a whole first. An order that went back may still owe a part that was cancelled before."""
+"""Statuses in which an order can have a refund due. Even a ``REFUNDED`` order may still owe a partial refund."""
 
 CANCELLED_WHOLE = (Status.REFUND_DUE, Status.REFUNDED)
 
@@ -26,7 +26,7 @@ Ask = Callable[[Query], Awaitable[Answer]]
 
 
 async def find_debts(ask: Ask) -> AsyncGenerator[OrderAnswer, None]:
-    """By the day they are booked on, oldest first; each page is a read of its own."""
+    """Yield the orders with an outstanding refund, oldest accounting day first. Each page is a separate read."""
     for day in await days_that_owe(ask):
         begin = keys.day_key(day.day, day.currency)[1:]
         left_minor = day.refund_due_minor
@@ -55,7 +55,7 @@ async def days_that_owe(ask: Ask) -> list[DayTotals]:
 
 
 def refund_command(order: OrderAnswer) -> str:
-    """What a merchant types when all that is owed for the order went back."""
+    """Return the ``shop order refund`` command line that records all outstanding refunds of an order."""
     words = ["shop", "order", "refund", order.order]
     if order.status not in CANCELLED_WHOLE:
         for part in order.cancellations:

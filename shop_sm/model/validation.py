@@ -1,12 +1,10 @@
-"""The bounds of single fields, checked the same way by every command.
+"""Field validation for commands, and Unicode normalisation for clients.
 
-A check answers a refusal or None. Nothing here depends on locale, on Unicode tables or on the Python version.
+The checks return a refusal or None. They do not depend on the locale, Unicode tables or the Python version.
 
-One spelling for what people type twice, on two devices.
-
-Some keyboards write a letter with its marks as one character, others as several; both look the same. The state machine
-compares bytes, because Unicode's tables grow with each Python, so whoever makes an account spells it the same way.
-Of a name there is more to that than of a password: nobody may have one that looks like another customer's.
+Keyboards encode an accented letter either as one character or as several. The state machine compares bytes, because
+Unicode tables change between Python versions, so clients normalise names and passwords before sending them. Names are
+normalised more strictly than passwords, so that one customer's name cannot look like another's.
 """
 
 from __future__ import annotations
@@ -24,12 +22,12 @@ IDENTIFIER_WORDS = "A-Z a-z 0-9 . _ ~ : @ + - and begin with a letter or a digit
 
 
 def is_identifier(text: str) -> bool:
-    """Safe in keys, as a word of a command line and as a part of a URL's path: no option, no folder, no escapes."""
+    """Return whether ``text`` is a valid ID: safe without escaping in a key, a command line and a URL path."""
     return len(text) <= IDENTIFIER_CHARS_MAX and IDENTIFIER.fullmatch(text) is not None
 
 
 def may_be_stored(text: str) -> bool:
-    """Whether a record may have this id. Ids were less strict once, and what was stored then is found and changed."""
+    """Return whether a stored record could have this ID. Older records can have IDs that ``is_identifier`` rejects."""
     return 0 < len(text) <= IDENTIFIER_CHARS_MAX and text.isascii() and text.isprintable()
 
 
@@ -50,29 +48,29 @@ def check_currency(text: str) -> InvalidField | None:
 
 
 def short(text: str) -> str:
-    """What of a rejected text goes into an answer: enough to recognise it, never more than an identifier's length."""
+    """Truncate rejected input to the maximum length of an ID, for quoting in a reply."""
     return text[:IDENTIFIER_CHARS_MAX]
 
 
-UNSEEN = re.compile("[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0f\uffa0\U000e0100-\U000e01ef]")
-"""Letters, marks and signs that show nothing, beside the characters for control and format."""
+INVISIBLE = re.compile("[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0f\uffa0\U000e0100-\U000e01ef]")
+"""Matches invisible characters that are not in Unicode's control or format categories."""
 
 BLANK = "\u2800"
-"""Braille without a dot: no space to Unicode, and one to whoever looks."""
+"""The blank Braille pattern, which looks like a space although Unicode does not classify it as one."""
 
 
-def one_spelling(text: str) -> str:
-    """Composed letters (NFC), as most keyboards write them."""
+def normalize_text(text: str) -> str:
+    """Normalise text to NFC, the composed form that most keyboards produce."""
     return unicodedata.normalize("NFC", text)
 
 
-def one_name(text: str) -> str:
-    """As it is seen: wide and raised letters as plain ones (NFKC), one space between words, nothing that shows nothing.
+def normalize_name(text: str) -> str:
+    """Normalise a name: apply NFKC, collapse whitespace and remove invisible characters.
 
-    Empty if there is nothing to see. Bytes that are no text stay in it, for whoever encodes it to refuse.
+    The result is empty if the name has no visible characters. Lone surrogates are preserved, so encoding fails later.
     """
-    for _ in range(2):  # what was parted by something unseen may belong together
+    for _ in range(2):  # removing an invisible character can make its neighbours compose
         text = unicodedata.normalize("NFKC", text).replace(BLANK, " ")
-        text = " ".join(UNSEEN.sub("", text).split())
+        text = " ".join(INVISIBLE.sub("", text).split())
         text = "".join(letter for letter in text if unicodedata.category(letter) not in ("Cc", "Cf"))
     return text

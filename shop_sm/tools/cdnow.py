@@ -1,17 +1,17 @@
-"""CDNOW's orders, and the catalogue that makes them come out to the cent.
+"""Parse the CDNOW order data set and derive a catalogue that reproduces its totals exactly.
 
-The files give an order's number of CDs and what they cost together, but no products. The catalogue derived here has
-one product for each price in cents, and an order of ``units`` CDs for ``cents`` takes
+The files give each order's number of CDs and total price, but no products. The derived catalogue has one product for
+each price in cents. An order of ``units`` CDs for ``cents`` consists of
 
-    units - cents % units   pieces at the price  cents // units
-            cents % units   pieces at the price  cents // units + 1
+    units - cents % units   items at the price  cents // units
+            cents % units   items at the price  cents // units + 1
 
-so one line, or two of neighbouring prices when the sum does not divide. Units and money are then exact for each order
-and need no rounding anywhere; an order that cost nothing takes a product at price 0. Stock is what the file sells and
-not a piece more: an order that ran twice would leave another one refused, and after the last one all stock is 0.
+which is one line, or two if the total does not divide evenly. Units and amounts are exact without rounding. A free
+order uses a product with price 0. The initial stock is exactly what the file sells, so an order that was applied twice
+would cause another to be refused, and all stock is 0 after the last order.
 
-Order ids are the file's name and the line's number, never the content: 215 lines of the master file stand more than
-once, letter for letter, and are different orders.
+Order IDs consist of the file name and the line number, not the content: 215 lines of the master file occur more than
+once and are distinct orders.
 """
 
 from __future__ import annotations
@@ -40,17 +40,16 @@ HEADER = ["customer_id", "date", "number_of_cds", "dollar_value"]
 
 
 class FileError(ValueError):
-    """A line of the file is not an order; the message names it."""
+    """A CDNOW file cannot be parsed. The message names the offending line."""
 
 
 @attrs.frozen
 class Purchase:
-    """One line of a file.
+    """One order, parsed from one line of a CDNOW file.
 
-    Parameters
-    ----------
-    line: its number in the file, from 1.
-    day: days since 1970-01-01.
+    Attributes:
+        line: The line number, starting at 1.
+        day: The order date, in days since 1970-01-01.
     """
 
     line: int
@@ -62,7 +61,7 @@ class Purchase:
 
 @attrs.frozen
 class KnownTotals:
-    """What a file is known to sum to, or what a shop shows."""
+    """Order, customer, unit and revenue totals, used to compare a file with the shop's state."""
 
     orders: int
     customers: int
@@ -76,19 +75,19 @@ MASTER_TOTALS = KnownTotals(orders=69_659, customers=23_570, units=167_881, reve
 
 @contextmanager
 def sample_file() -> Iterator[Path]:
-    """The sample that comes with this package."""
+    """Yield the path of the CDNOW sample file that is bundled with this package."""
     with importlib.resources.as_file(importlib.resources.files("shop_sm") / "data" / "cdnow_sample.txt") as path:
         yield path
 
 
 def read_purchases(path: Path) -> list[Purchase]:
-    """Every order of a file, sample or master. Raises ``FileError`` at the first line that is none, and for no line."""
+    """Read all orders of a CDNOW sample or master file. Raises ``FileError`` for an invalid line or no orders."""
     purchases = []
     for number, line in enumerate(_text(path).splitlines(), start=1):
         if line.strip() and line.split() != HEADER:
             purchases.append(parse_line(line, number))
     if not purchases:
-        raise FileError("there is no order in it; was it written whole?")
+        raise FileError("the file contains no orders; check that it is complete")
     return purchases
 
 
@@ -100,7 +99,7 @@ def _text(path: Path) -> str:
         return data.decode("ascii")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise FileError(f"line {line} has a byte that is no ASCII text: 0x{data[error.start]:02x}") from None
+        raise FileError(f"line {line} contains a non-ASCII byte: 0x{data[error.start]:02x}") from None
 
 
 def parse_line(line: str, number: int) -> Purchase:
@@ -114,16 +113,16 @@ def parse_line(line: str, number: int) -> Purchase:
     try:
         day = (datetime.datetime.strptime(date, "%Y%m%d").date() - EPOCH).days
     except ValueError:
-        raise FileError(f"line {number} has no date: {date}; expected yyyymmdd") from None
+        raise FileError(f"line {number} has an invalid date: {date}; expected yyyymmdd") from None
     if not 0 < day <= DAY_MAX:
-        raise FileError(f"line {number} is of {date}; orders are booked from 1970-01-02 to {LAST_DAY}")
+        raise FileError(f"line {number} is dated {date}; the date must be from 1970-01-02 to {LAST_DAY}")
     if int(units) == 0:
-        raise FileError(f"line {number} orders no CD; every order has at least one")
+        raise FileError(f"line {number} orders no CD; the quantity must be at least 1")
     return Purchase(number, customer, day, int(units), int(Decimal(dollars) * 100))
 
 
 def totals_of(purchases: Iterable[Purchase]) -> KnownTotals:
-    """Summed from the file itself: what the shop must show after loading it."""
+    """Compute the totals that the shop must report after these purchases are loaded."""
     orders = units = cents = 0
     customers: dict[str, None] = {}
     for purchase in purchases:
@@ -136,13 +135,13 @@ def totals_of(purchases: Iterable[Purchase]) -> KnownTotals:
 
 @attrs.frozen
 class Import:
-    """A file's purchases as commands of the shop. ``name`` begins every id made for it."""
+    """Converts a file's purchases into shop commands. ``name`` is the prefix of the generated order IDs and SKUs."""
 
     name: str
     purchases: list[Purchase]
 
     def catalogue(self) -> Iterator[PutProduct | AdjustStock]:
-        """A product a price, and its stock: the pieces that the file sells, booked once under the import's name."""
+        """Yield the commands that create one product per price and stock exactly the units that the file sells."""
         pieces: dict[int, int] = {}
         for purchase in self.purchases:
             for price, quantity in split_price(purchase):
@@ -152,21 +151,21 @@ class Import:
             yield AdjustStock(self.sku(price), pieces[price], self.name)
 
     def restock(self, booked: AdjustmentDiffers, pieces: int) -> AdjustStock | None:
-        """What is missing to ``pieces`` when a booking has been made of fewer; None if nothing is.
+        """Return the adjustment that tops up an earlier import's stock to ``pieces``, or None if none is needed.
 
-        Each booking is named after the pieces that were booked before it, so none is made twice.
+        The adjustment's reference includes the units booked before it, so it is never applied twice.
         """
         before = booked.reference.removeprefix(self.name).removeprefix("-")
         there = int(before or 0) + booked.delta
         return AdjustStock(booked.sku, pieces - there, f"{self.name}-{there}") if there < pieces else None
 
     def customers(self) -> Iterator[RegisterCustomer]:
-        """In order of first purchase. A customer of the sample is the same one in the master file."""
+        """Yield a registration for each customer, in order of first purchase. IDs match across sample and master."""
         for customer in dict.fromkeys(purchase.customer for purchase in self.purchases):
             yield RegisterCustomer(customer_id(customer), f"CDNOW customer {customer}")
 
     def order(self, purchase: Purchase) -> Batch:
-        """Placed and paid in one place of the log, so an import never leaves an order half made."""
+        """Return a batch that places and pays an order in one log entry, so an interruption leaves none unpaid."""
         order_id = self.order_id(purchase)
         lines = [Wanted(self.sku(price), quantity) for price, quantity in split_price(purchase)]
         return Batch(
@@ -177,7 +176,7 @@ class Import:
         )
 
     def is_order(self, purchase: Purchase, order: OrderAnswer) -> bool:
-        """Whether an order was made of this line, whatever has become of it."""
+        """Return whether ``order`` was created from ``purchase``, regardless of its current status."""
         lines = [(self.sku(price), quantity) for price, quantity in split_price(purchase)]
         made = (customer_id(purchase.customer), purchase.day, lines)
         return made == (order.customer, order.booked_day, [(line.sku, line.quantity) for line in order.lines])
@@ -194,7 +193,7 @@ def customer_id(customer: str) -> str:
 
 
 def split_price(purchase: Purchase) -> list[tuple[int, int]]:
-    """(price in cents, pieces), one or two of them, that sum to the order exactly."""
+    """Split a purchase into one or two (price in cents, quantity) pairs that add up to its exact total."""
     price, rest = divmod(purchase.cents, purchase.units)
     parts = [(price, purchase.units - rest), (price + 1, rest)]
     return [(price, quantity) for price, quantity in parts if quantity]

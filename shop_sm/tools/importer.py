@@ -1,8 +1,7 @@
-"""Loads an import into a shop: many commands under way at once, each done once, however often it is interrupted.
+"""Load imported orders into the shop with many commands in flight, exactly once even across interruptions.
 
-Every command carries an id made from the import's name and a line number, so sending one again is harmless; that is
-what makes a load safe to repeat. What makes repeating quick is that lines are sent in order within a window: all lines
-that lie a window before a missing one are there, and a missing one is found by halving.
+Each command's ID is derived from the import's name and a line number, so a load is safe to repeat. Lines are sent in
+order within a sliding window. A repeated load finds a missing line by binary search and resumes one window earlier.
 """
 
 from __future__ import annotations
@@ -23,27 +22,28 @@ from .cdnow import Import
 
 OUTSTANDING = 256
 WINDOW = 4_096
-"""No line is sent before the one this far ahead of it is answered, so what lies this far before a missing line is
-there, whatever the number of commands under way was."""
+"""The sliding window, in lines. A line is sent only after the line this far before it was acknowledged.
+
+A resumed load can therefore skip all lines more than a window before a missing one, whatever the earlier concurrency.
+"""
 
 BATCH = 128
-PATIENCE_S = 60.0
-REFUSALS_TOLD = 10
+RETRY_TIMEOUT_S = 60.0
+REFUSALS_REPORTED_MAX = 10
 _random = Random()
 
 
 @attrs.define
 class Progress:
-    """How far a load is.
+    """The progress of an import.
 
-    Parameters
-    ----------
-    total: orders of the import.
-    resumed_at: orders not sent again because an earlier load was past them.
-    done: orders answered or skipped.
-    repeats: commands sent again after a failure of the cluster.
-    refusals: why commands were refused, the first few of them.
-    missing_lines: the orders that were refused.
+    Attributes:
+        total: The number of orders in the import.
+        resumed_at: The number of orders skipped because an earlier run had loaded them.
+        done: The number of orders acknowledged or skipped.
+        repeats: The number of retries after cluster errors.
+        refusals: The messages of the first few refusals.
+        missing_lines: The line numbers of the refused orders.
     """
 
     total: int
@@ -55,7 +55,7 @@ class Progress:
 
     @property
     def refused(self) -> int:
-        """How many orders were."""
+        """The number of orders that were refused."""
         return len(self.missing_lines)
 
 
@@ -63,17 +63,17 @@ Watch = Callable[[Progress], None]
 
 
 def watch_nothing(progress: Progress) -> None:
-    """Nobody looks."""
+    """Ignore a progress update. This is the default callback."""
 
 
 class Loader:
-    """One load of one import.
+    """Loads one import into a shop.
 
-    Parameters
-    ----------
-    shop: where it goes.
-    outstanding: commands under way at once, at most ``WINDOW``.
-    watch: called after every order.
+    Args:
+        shop: The client of the target shop.
+        imported: The orders to load.
+        outstanding: The number of commands in flight, at most ``WINDOW``.
+        watch: A progress callback, called after every order.
     """
 
     def __init__(
@@ -89,17 +89,17 @@ class Loader:
         self._is_all_there = False
         self._booked: list[AdjustmentDiffers] = []
         self._begun = 0
-        self._under_way: dict[int, None] = {}
+        self._in_flight: dict[int, None] = {}
         self._window_moved = anyio.Event()
 
     async def load(self) -> Progress:
-        """Catalogue and customers, then the orders from where an earlier load may have stopped.
+        """Load the catalogue and customers, then the orders, resuming where an earlier run stopped.
 
-        Raises what the log's client raises if the cluster stays away for ``PATIENCE_S``.
+        Raises the replog client's error if the cluster is unavailable for ``RETRY_TIMEOUT_S`` seconds.
         """
         first = await self.first_to_send()
         if not self._is_all_there:
-            await self.fill_shelves()
+            await self.load_catalogue()
             await self.run_all(batches("customers", self._import.customers(), BATCH))
         self.progress.resumed_at = self.progress.done = first
         self._watch(self.progress)
@@ -109,8 +109,8 @@ class Loader:
         )
         return self.progress
 
-    async def fill_shelves(self) -> None:
-        """The catalogue with its stock; of a file that has grown since it was loaded, what it sells more."""
+    async def load_catalogue(self) -> None:
+        """Create the products and their stock. If the file has grown since the last run, add the extra stock."""
         commands: Sequence[SingleCommand] = list(self._import.catalogue())
         pieces = {one.sku: one.delta for one in commands if isinstance(one, AdjustStock)}
         while commands:
@@ -120,10 +120,12 @@ class Loader:
             commands = [one for one in more if one is not None]
 
     async def first_to_send(self) -> int:
-        """The first order that can be missing.
+        """Return the index of the first order that may not be loaded yet.
 
-        Halving finds a missing order whose predecessor is there; what else is missing lies less than a window before
-        that predecessor. Raises ``ConfigError`` if orders would be passed over that are another file's.
+        Binary search finds a missing order whose predecessor exists. Any other missing order is less than one window
+        before
+        that predecessor. Raises ``ConfigError`` if the orders to be skipped came from a different file with the same
+        name.
         """
         purchases = self._import.purchases
         low, high = 0, len(purchases)
@@ -140,33 +142,33 @@ class Loader:
         first = max(0, low - WINDOW)
         if first and other:
             name = self._import.name
-            raise ConfigError(f"{other} is an order of another file called {name}; give this one a --name of its own")
+            raise ConfigError(f"{other} is an order of another file called {name}; pass a different --name")
         return first
 
     async def run_all(self, work: Iterable[tuple[str, Sequence[SingleCommand]]]) -> None:
-        """Everything in ``work``, begun in order, ``outstanding`` at once."""
+        """Submit all batches in ``work`` in order, with up to ``outstanding`` in flight."""
         waiting = iter(work)
         async with anyio.create_task_group() as tasks:
             for _ in range(self._outstanding):
-                tasks.start_soon(self._work_off, waiting)
+                tasks.start_soon(self._worker, waiting)
 
-    async def _work_off(self, waiting: Iterator[tuple[str, Sequence[SingleCommand]]]) -> None:
+    async def _worker(self, waiting: Iterator[tuple[str, Sequence[SingleCommand]]]) -> None:
         for name, commands in waiting:
             number = self._begun
             self._begun += 1
-            self._under_way[number] = None
-            while number - next(iter(self._under_way)) >= WINDOW:
+            self._in_flight[number] = None
+            while number - next(iter(self._in_flight)) >= WINDOW:
                 await self._window_moved.wait()
-            self._note(name, await self._persist(commands))
-            is_oldest = number == next(iter(self._under_way))
-            del self._under_way[number]
+            self._record_results(name, await self._submit_with_retries(commands))
+            is_oldest = number == next(iter(self._in_flight))
+            del self._in_flight[number]
             if is_oldest:
                 self._window_moved.set()
                 self._window_moved = anyio.Event()
 
-    async def _persist(self, commands: Sequence[SingleCommand]) -> list[SingleResult]:
-        """Sends until answered: whatever became of the attempt before, these commands can't be done twice."""
-        give_up_at = anyio.current_time() + PATIENCE_S
+    async def _submit_with_retries(self, commands: Sequence[SingleCommand]) -> list[SingleResult]:
+        """Submit a batch and retry on cluster errors. The commands are idempotent, so retrying is safe."""
+        give_up_at = anyio.current_time() + RETRY_TIMEOUT_S
         while True:
             try:
                 return await self._shop.run_batch(commands)
@@ -176,11 +178,11 @@ class Loader:
             self.progress.repeats += 1
             await anyio.sleep(_random.uniform(0.02, 0.2))
 
-    def _note(self, name: str, results: list[SingleResult]) -> None:
+    def _record_results(self, name: str, results: list[SingleResult]) -> None:
         self._booked += [result for result in results if isinstance(result, AdjustmentDiffers)]
         others = (result for result in results if not isinstance(result, AdjustmentDiffers))
         refusal = next((result for result in others if isinstance(result, Refusal | RefundOwed)), None)
-        if refusal is not None and len(self.progress.refusals) < REFUSALS_TOLD:
+        if refusal is not None and len(self.progress.refusals) < REFUSALS_REPORTED_MAX:
             self.progress.refusals.append(f"{name}: {refusal}")
         kind, _, line = name.partition(" ")
         if kind == "line":
@@ -191,7 +193,7 @@ class Loader:
 
 
 def batches(name: str, commands: Iterable[SingleCommand], size: int) -> Iterator[tuple[str, list[SingleCommand]]]:
-    """Commands in groups that are all called so."""
+    """Yield the commands in batches of up to ``size``, each labelled with ``name``."""
     group: list[SingleCommand] = []
     for command in commands:
         group.append(command)

@@ -1,9 +1,9 @@
-"""Audits every replica of a running cluster by itself, and compares them where they stand at one slot.
+"""Audit each replica of a running cluster, and compare the replicas that have applied the same slot.
 
-A replica is walked page by page with stale reads, so nothing else waits and the leader is not asked for more than its
-share. Sentences about single records hold whatever happens meanwhile. The books of the whole state only balance if all
-pages came from one state: a walk during which the replica applied something is repeated, and on a cluster that never
-rests long enough the books are reported as open, never as wrong.
+Each replica is scanned page by page with stale reads, so the audit blocks nothing and puts no extra load on the leader.
+Checks of single records stay valid during concurrent writes. Account balances are valid only if all pages came from
+the same state, so a scan is repeated if the replica applied a command meanwhile. If the cluster is never idle for long
+enough, the balances are left unchecked and are not reported as violations.
 """
 
 from __future__ import annotations
@@ -23,25 +23,24 @@ WALKS_MAX = 5
 
 
 class ReplicaReader(Protocol):
-    """Stale reads of one replica."""
+    """A source of stale reads from one specific replica."""
 
     name: str
 
     async def read(self, request: bytes) -> tuple[bytes, int]:
-        """The answer, and the slot the replica had applied through when it gave it."""
+        """Run a query and return the reply with the last slot that the replica had applied."""
 
 
 @attrs.frozen
 class ReplicaAudit:
-    """What one replica showed.
+    """The result of auditing one replica.
 
-    Parameters
-    ----------
-    applied_through: the slot of its state; None if it moved during every walk.
-    record_count: records of the last walk.
-    violations: sentences; those about books only if ``applied_through`` is known.
-    balances: every account that is not 0, folded.
-    totals: of the same slot.
+    Attributes:
+        applied_through: The slot of the audited state, or None if the state changed during every scan.
+        record_count: The number of records in the last scan.
+        violations: The violation messages. Balances are checked only if ``applied_through`` is known.
+        balances: The checksum-weighted balance of each kind of account that is not 0.
+        totals: The shop's totals at the same slot.
     """
 
     name: str
@@ -53,13 +52,13 @@ class ReplicaAudit:
 
     @property
     def compared(self) -> tuple[object, ...]:
-        """What replicas of every release tell: the others may be updated one by one meanwhile."""
+        """The values to compare across replicas. Every release reports them, so this works in a rolling upgrade."""
         totals = self.totals
         return self.record_count, totals.product_count, totals.customer_count, totals.currencies
 
 
 async def audit_replica(replica: ReplicaReader) -> ReplicaAudit:
-    """Walks a replica until a walk saw one state, at most ``WALKS_MAX`` times."""
+    """Audit a replica, repeating the scan up to ``WALKS_MAX`` times until the state does not change during it."""
     audit = await walk(replica)
     for _ in range(WALKS_MAX - 1):
         if audit.applied_through is not None:
@@ -96,7 +95,7 @@ async def walk(replica: ReplicaReader) -> ReplicaAudit:
 
 
 def disagreements(audits: list[ReplicaAudit]) -> list[str]:
-    """Replicas that stand at one slot and show different records or totals."""
+    """Return a message for each pair of replicas whose record counts or totals differ at the same slot."""
     found = []
     first_at: dict[int, ReplicaAudit] = {}
     for audit in audits:

@@ -1,7 +1,7 @@
-"""The shop on the web: pages for people and an HTTP API for programs, over any number of processes.
+"""The shop's web front end: HTML pages and an HTTP API, served by any number of processes.
 
-Nothing that matters is kept here: what a process knows it has from the log, or from the signed cookie or token that
-came with the request. So any process answers any request, and one that is killed takes nothing with it.
+Web processes are stateless. All data comes from the replicated log or from the request's signed cookie or token, so any
+process can handle any request, and killing one loses nothing.
 
-Never: be imported by what a replica runs.
+Code that runs on a replica must not import this package.
 """

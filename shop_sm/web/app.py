@@ -1,4 +1,4 @@
-"""The web application of one process: its routes, and what surrounds every request."""
+"""The ASGI application of a web process: startup, routes and error handlers."""
 
 from __future__ import annotations
 
@@ -24,62 +24,61 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from replog import Client, __version__, connect
 from shop_sm.replicas import wait_for_replicas
 
-from .api.dispatch import PROBLEM_JSON, Endpoint, Service, Who, encode
+from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
 from .pages import back_office, storefront
 from .pages.images import picture
 from .pages.rendering import error_page, page_endpoint
 from .problems import RETRY_AFTER_S, Problem
-from .services.authentication import Visitors
+from .services.authentication import Authenticator
 from .services.event_feed import Feed, expire_forever
 from .services.payments import PaymentProvider
-from .services.retrying_client import PatientShop
+from .services.retrying_client import RetryingShop
 
 Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
 FILES = {"/static/shop.css": "shop.css", "/static/shop.js": "shop.js", "/static/leaf.svg": "leaf.svg"}
 PAGES = (
-    ("GET", "/", storefront.catalogue, Who.ANYBODY),
-    ("GET", "/products/{sku}", storefront.product, Who.ANYBODY),
-    ("GET", "/cart", storefront.show_cart, Who.ANYBODY),
-    ("POST", "/cart", storefront.change_cart, Who.ANYBODY),
-    ("GET", "/sign-in", storefront.sign_in, Who.ANYBODY),
-    ("POST", "/sign-in", storefront.do_sign_in, Who.ANYBODY),
-    ("POST", "/sign-out", storefront.sign_out, Who.ANYBODY),
-    ("GET", "/checkout", storefront.check_out, Who.CUSTOMER),
-    ("POST", "/checkout", storefront.place_order, Who.CUSTOMER),
-    ("GET", "/orders", storefront.list_orders, Who.CUSTOMER),
-    ("GET", "/orders/{order}", storefront.show_order, Who.CUSTOMER),
-    ("POST", "/orders/{order}/pay", storefront.pay_order, Who.CUSTOMER),
-    ("POST", "/orders/{order}/cancel", storefront.cancel_order, Who.CUSTOMER),
-    ("GET", "/desk", back_office.desk, Who.MERCHANT),
-    ("POST", "/desk/orders/{order}", back_office.advance, Who.MERCHANT),
-    ("POST", "/desk/orders/{order}/return", back_office.take_back, Who.MERCHANT),
-    ("POST", "/desk/terms", back_office.set_terms, Who.MERCHANT),
-    ("GET", "/desk/products", back_office.list_products, Who.MERCHANT),
-    ("POST", "/desk/products", back_office.put_product, Who.MERCHANT),
-    ("GET", "/desk/products/{sku}", back_office.show_product, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}", back_office.put_product, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}/stock", back_office.adjust_stock, Who.MERCHANT),
-    ("POST", "/desk/products/{sku}/withdraw", back_office.withdraw_product, Who.MERCHANT),
+    ("GET", "/", storefront.catalogue, Role.ANYBODY),
+    ("GET", "/products/{sku}", storefront.product, Role.ANYBODY),
+    ("GET", "/cart", storefront.show_cart, Role.ANYBODY),
+    ("POST", "/cart", storefront.change_cart, Role.ANYBODY),
+    ("GET", "/sign-in", storefront.sign_in, Role.ANYBODY),
+    ("POST", "/sign-in", storefront.do_sign_in, Role.ANYBODY),
+    ("POST", "/sign-out", storefront.sign_out, Role.ANYBODY),
+    ("GET", "/checkout", storefront.check_out, Role.CUSTOMER),
+    ("POST", "/checkout", storefront.place_order, Role.CUSTOMER),
+    ("GET", "/orders", storefront.list_orders, Role.CUSTOMER),
+    ("GET", "/orders/{order}", storefront.show_order, Role.CUSTOMER),
+    ("POST", "/orders/{order}/pay", storefront.pay_order, Role.CUSTOMER),
+    ("POST", "/orders/{order}/cancel", storefront.cancel_order, Role.CUSTOMER),
+    ("GET", "/desk", back_office.desk, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}", back_office.advance, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/return", back_office.take_back, Role.MERCHANT),
+    ("POST", "/desk/terms", back_office.set_terms, Role.MERCHANT),
+    ("GET", "/desk/products", back_office.list_products, Role.MERCHANT),
+    ("POST", "/desk/products", back_office.put_product, Role.MERCHANT),
+    ("GET", "/desk/products/{sku}", back_office.show_product, Role.MERCHANT),
+    ("POST", "/desk/products/{sku}", back_office.put_product, Role.MERCHANT),
+    ("POST", "/desk/products/{sku}/stock", back_office.adjust_stock, Role.MERCHANT),
+    ("POST", "/desk/products/{sku}/withdraw", back_office.withdraw_product, Role.MERCHANT),
 )
-"""Method, path, what answers, and who may ask."""
+"""The HTML routes, as (method, path, handler, required role)."""
 
 
 OPENS_WITHIN_S = 3.0
-"""So long a process that starts takes no connection; then it answers that the shop is not open yet."""
+"""How long startup waits for the replicas before it accepts connections and answers them with 503."""
 
 
 @attrs.frozen
 class WebOptions:
-    """What a web process is told at its start.
+    """The configuration of a web process.
 
-    Parameters
-    ----------
-    endpoints: replicas to ask first.
-    secret: signs sessions; the same for all web processes of a shop.
-    is_https: browsers see the shop over HTTPS, so cookies are sent over nothing else.
+    Attributes:
+        endpoints: The addresses of the replicas to contact first.
+        secret: The key that signs login sessions. All web processes of a shop must use the same one.
+        is_https: Whether browsers use HTTPS. If so, cookies are marked as secure.
     """
 
     endpoints: Sequence[str]
@@ -89,25 +88,26 @@ class WebOptions:
 
 
 class Shopfront:
-    """The ASGI application. The client of the log opens with the server and closes with it.
+    """The shop's ASGI application. Its replog client is opened at server startup and closed at shutdown.
 
-    Nothing is sent before all replicas know what is sent from here; until then every request is told to come again.
+    It sends no command until the replicas support this release's commands. Until then, every request gets a 503.
     """
 
     def __init__(self, options: WebOptions) -> None:
         self._options = options
         self._app: ASGIApp = not_open_yet
         self._direct: dict[tuple[str, str], ASGIApp] = {}
-        """Operations of the API by method and path, where the path has no parameter: finding a route costs as much as
-        placing an order."""
+        """API operations without path parameters, by method and path. They bypass the router, which costs as much CPU
+        as placing an order.
+        """
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
-            await self._live(receive, send)
+            await self._lifespan(receive, send)
         elif scope["type"] == "http":
             await self._direct.get((scope["method"], scope["path"]), self._app)(scope, receive, send)
 
-    async def _live(self, receive: Receive, send: Send) -> None:
+    async def _lifespan(self, receive: Receive, send: Send) -> None:
         await receive()
         async with connect(self._options.endpoints, name="shop web") as log, anyio.create_task_group() as tasks:
             is_open = anyio.Event()
@@ -121,8 +121,8 @@ class Shopfront:
 
     async def _open(self, log: Client, tasks: TaskGroup, is_open: anyio.Event) -> None:
         await wait_for_replicas(log)
-        shop = PatientShop(log)
-        service = Service(shop, Visitors(shop, self._options.secret), self._options.provider)
+        shop = RetryingShop(log)
+        service = Service(shop, Authenticator(shop, self._options.secret), self._options.provider)
         feed = Feed(shop, self._options.provider)
         tasks.start_soon(feed.follow)
         tasks.start_soon(expire_forever, shop)
@@ -135,26 +135,28 @@ class Shopfront:
 
 async def not_open_yet(scope: Scope, receive: Receive, send: Send) -> None:
     problem = Problem(503, "NotOpenYet", "The shop is not open yet, so nothing was done.", retry_after_s=RETRY_AFTER_S)
-    await told(problem, Request(scope))(scope, receive, send)
+    await error_response(problem, Request(scope))(scope, receive, send)
 
 
 def web_app(service: Service, feed: Feed, *, is_https: bool) -> Starlette:
-    """Everything that answers requests, over a shop that is open."""
+    """Build the Starlette application with all routes, for a shop that is ready to serve."""
     app = Starlette(
         routes=routes(service, feed, is_https=is_https),
-        exception_handlers={404: not_there, 405: not_there, 500: our_mistake},
+        exception_handlers={404: no_such_route, 405: no_such_route, 500: internal_error},
     )
-    app.router.redirect_slashes = False  # it would lead to whatever host the request names
+    app.router.redirect_slashes = False  # the redirect would trust the request's Host header
     return app
 
 
 def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
-    """Answers like their routes of ``web_app``. What is for anybody goes the long way, where the proxy's word for its
-    client's address is heard: log-ins are counted by that."""
+    """Build the fast-path endpoints that bypass the router and behave like their routes in ``web_app``.
+
+    Public operations are excluded. They need the proxy middleware, because logins are rate limited by client address.
+    """
     return {
-        (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), our_mistake)
+        (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), internal_error)
         for operation in OPERATIONS
-        if "{" not in operation.path and operation.who is not Who.ANYBODY
+        if "{" not in operation.path and operation.who is not Role.ANYBODY
     }
 
 
@@ -178,7 +180,7 @@ def described(description: bytes) -> Answers:
 
 
 def file(name: str) -> Answers:
-    """A file of ours, read once."""
+    """Return a handler that serves a static file, which is read once at startup."""
     content = (Path(__file__).parent / "static" / name).read_bytes()
 
     async def show(request: Request) -> Response:
@@ -196,29 +198,29 @@ async def show_picture(request: Request) -> Response:
 
 def events_endpoint(service: Service, feed: Feed) -> Answers:
     async def events(request: Request) -> Response:
-        """Server-sent events behind ``after`` or ``Last-Event-ID``, for merchants."""
+        """Stream the events after ``after`` or ``Last-Event-ID`` as server-sent events. Merchants only."""
         kind, _, token = request.headers.get("authorization", "").partition(" ")
 
         async def may_listen() -> bool:
-            found = await service.visitors.who(token) if kind.lower() == "bearer" else None
+            found = await service.authenticator.who(token) if kind.lower() == "bearer" else None
             return found is not None and found.visitor.is_merchant
 
         if not await may_listen():
-            return problem_response(Problem(401, "LogInFirst", f"Events are for {Who.MERCHANT.value}."))
+            return problem_response(Problem(401, "LogInFirst", f"Events are for {Role.MERCHANT.value}."))
         after = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
         if not (after.isascii() and after.isdigit() and len(after) <= 16):
-            return problem_response(Problem(422, "InvalidRequest", "after is the number of an event"))
+            return problem_response(Problem(422, "InvalidRequest", "after must be an event number"))
         if request.method == "HEAD":
-            return Response(media_type="text/event-stream")  # a stream without end has no place behind its head
+            return Response(media_type="text/event-stream")  # a HEAD response must not start the endless stream
         return StreamingResponse(event_lines(feed, int(after), may_listen), media_type="text/event-stream")
 
     return events
 
 
 async def event_lines(feed: Feed, after: int, may_listen: Callable[[], Awaitable[bool]]) -> AsyncGenerator[bytes, None]:
-    """As server-sent events; a comment when nothing has happened for a while, so that a dead line is noticed.
+    """Yield server-sent events, with a keep-alive comment during idle periods so that dead connections are detected.
 
-    ``may_listen`` is asked before each: a stream may outlive the session that opened it.
+    ``may_listen`` is checked before each one, because a stream can outlive the login session that opened it.
     """
     async with aclosing(feed.events(after)) as events:
         async for event in events:
@@ -236,28 +238,28 @@ def problem_response(problem: Problem) -> Response:
     return Response(encode(problem.document()), problem.status, headers, media_type=PROBLEM_JSON.decode())
 
 
-def told(problem: Problem, request: Request) -> Response:
-    """A document for programs, a page for people."""
+def error_response(problem: Problem, request: Request) -> Response:
+    """Render a problem as a JSON document for API paths, or as an HTML page for other paths."""
     return problem_response(problem) if request.url.path.startswith("/api") else error_page(problem, request)
 
 
-async def our_mistake(request: Request, error: Exception) -> Response:
-    """What nobody foresaw; the server writes it down."""
-    problem = Problem(500, "OurMistake", "This is a mistake of ours. Whatever was asked is safe to ask again.")
-    return told(problem, request)
+async def internal_error(request: Request, error: Exception) -> Response:
+    """Respond with 500 to an unexpected exception. The server logs the exception."""
+    problem = Problem(500, "OurMistake", "An internal error occurred. It is safe to retry the request.")
+    return error_response(problem, request)
 
 
-async def not_there(request: Request, error: Exception) -> Response:
-    """404, or 405 with what the place can do (``Allow``)."""
+async def no_such_route(request: Request, error: Exception) -> Response:
+    """Respond with 404, or with 405 and an ``Allow`` header that lists the path's methods."""
     status = getattr(error, "status_code", 404)
     path = request.url.path[:200]
     places = [one for one in request.app.routes if one.matches(request.scope)[0] is not Match.NONE]
     allowed = ", ".join(sorted({method for one in places for method in one.methods or ()}))
     if path.startswith(("/api", "/events")):
-        detail = f"{request.method} {path} is nothing here; /api/openapi.json lists what is."
+        detail = f"{request.method} {path} is not an operation of this API; see /api/openapi.json."
         response = problem_response(Problem(status, "NoSuchOperation", detail))
     else:
-        detail = f"{path} takes {allowed} alone." if status == 405 else f"{path} is no page of this shop"
+        detail = f"{path} accepts only {allowed}." if status == 405 else f"{path} is not a page of this shop"
         response = error_page(Problem(status, "NoSuchPage", detail), request)
     if status == 405:
         response.headers["allow"] = allowed

@@ -1,4 +1,4 @@
-"""What people type, read as it is meant. What can't be is a ``Problem`` that says how it is written."""
+"""Parse HTML form fields. Invalid input raises a ``Problem`` that explains the expected format."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from shop_sm.limits import QUANTITY_MAX
 from shop_sm.model.money import parse_money
-from shop_sm.model.validation import one_name
+from shop_sm.model.validation import normalize_name
 
 from .problems import Problem
 
@@ -17,39 +17,39 @@ PERCENT = re.compile(r"([0-9]{1,3})(?:\.([0-9]{1,4}))?")
 
 
 def parse_product_name(text: str) -> str:
-    """As it was typed, if there is something to read and to click on."""
-    if not one_name(text):
+    """Return a product name unchanged. Raises ``Problem`` if it has no visible characters."""
+    if not normalize_name(text):
         raise Problem(422, "InvalidField", "Write a name that customers can see.")
     return text
 
 
 def parse_quantity(text: str) -> int:
     if WHOLE.fullmatch(text) is None or int(text) > QUANTITY_MAX:
-        raise Problem(422, "InvalidField", f"{text[:20]!r} is no number of pieces; write 0 to {QUANTITY_MAX:,}.")
+        raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write 0 to {QUANTITY_MAX:,}.")
     return int(text)
 
 
 def parse_hidden(text: str) -> int:
-    """A number that the page itself wrote into its form."""
+    """Parse a non-negative integer from a hidden form field."""
     if WHOLE.fullmatch(text) is None:
         raise Problem(422, "InvalidField", "The form is not complete; load its page again.")
     return int(text)
 
 
 def parse_seen(form: Mapping[str, str], name: str) -> int:
-    """What the page showed; -1, nobody looked, where a web process of the release before made it without this field."""
+    """Parse a hidden field for a conflict check. Return -1 (no check) if a page of the previous release omitted it."""
     return parse_hidden(form[name]) if name in form else -1
 
 
 def parse_pieces(text: str) -> int:
-    """Goods that came, or that are gone."""
+    """Parse a signed stock change, such as 12 or -3."""
     if PIECES.fullmatch(text.strip()) is None:
-        raise Problem(422, "InvalidField", f"{text[:20]!r} is no number of pieces; write 12 or -3.")
+        raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write 12 or -3.")
     return int(text)
 
 
 def parse_price(text: str, currency: str) -> int:
-    """In minor units."""
+    """Parse a price into minor units of ``currency``."""
     try:
         return parse_money(text, currency)
     except ValueError as error:
@@ -57,10 +57,10 @@ def parse_price(text: str, currency: str) -> int:
 
 
 def parse_percent(text: str) -> int:
-    """In parts per million, which four decimals give exactly."""
+    """Parse a percentage with up to four decimal places into parts per million."""
     match = PERCENT.fullmatch(text.strip())
     if match is None:
-        detail = f"{text[:20]!r} is no percentage; write 19 or 7.5, with four decimals at most."
+        detail = f"{text[:20]!r} is not a valid percentage; write 19 or 7.5, with four decimals at most."
         raise Problem(422, "InvalidField", detail)
     whole, fraction = match.groups("")
     return int(whole + fraction.ljust(4, "0"))

@@ -1,4 +1,4 @@
-"""What went wrong, as RFC 9457 has it: one problem document for every refusal and every failure of the API."""
+"""RFC 9457 problem documents for the API's refusals and failures."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shop_sm.results import Refusal
 RETRY_AFTER_S = 1
 
 NOT_FOUND = (results.UnknownSku, results.UnknownCustomer, results.UnknownOrder)
-NOT_MEANT = (
+UNPROCESSABLE = (
     results.InvalidField,
     results.DuplicateSku,
     results.MixedCurrencies,
@@ -22,7 +22,7 @@ NOT_MEANT = (
 
 
 class ProblemDocument(msgspec.Struct):
-    """``code`` is for programs and never changes, ``detail`` is for people; ``instance`` is where to look."""
+    """An error response. ``code`` is stable, ``detail`` is for people, and ``instance`` shows the outcome."""
 
     type: str
     title: str
@@ -33,7 +33,7 @@ class ProblemDocument(msgspec.Struct):
 
 
 class Problem(Exception):
-    """Ends a request with a problem document."""
+    """An exception that ends a request with a problem document or an error page."""
 
     def __init__(self, status: int, code: str, detail: str, *, instance: str = "", retry_after_s: int = 0) -> None:
         super().__init__(detail)
@@ -79,19 +79,22 @@ TITLES = {
 
 
 def refused(refusal: Refusal | NotFound) -> Problem:
-    """A refusal keeps its name as the code."""
+    """Convert a shop refusal to a ``Problem`` whose code is the refusal's class name."""
     if isinstance(refusal, (*NOT_FOUND, NotFound)):
         return Problem(404, type(refusal).__name__, str(refusal))
     if isinstance(refusal, results.ProductChanged):
         return Problem(412, "ProductChanged", str(refusal))
-    status = 422 if isinstance(refusal, NOT_MEANT) else 409
+    status = 422 if isinstance(refusal, UNPROCESSABLE) else 409
     return Problem(status, type(refusal).__name__, str(refusal))
 
 
 def failed(
     error: ReplogError, instance: str = "", *, again: str = "Send the same request again: it counts once"
 ) -> Problem:
-    """503 was not done; 504 may have been, and ``instance`` tells. ``again`` says whether one may simply repeat it."""
+    """Convert a replog error to a ``Problem``: 503 if the command was not applied, 504 if it may have been.
+
+    ``instance`` is the URL at which the client can check the outcome. ``again`` is the advice on retrying.
+    """
     if isinstance(error, Unavailable | Overloaded):
         return Problem(
             503, type(error).__name__, f"Nothing was done: {error}", instance=instance, retry_after_s=RETRY_AFTER_S

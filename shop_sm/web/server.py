@@ -1,4 +1,4 @@
-"""The HTTP server of a web process: uvicorn, with limits of its own on what comes before a request is one."""
+"""The HTTP server of a web process: uvicorn, with added limits on header size, slow requests and connections."""
 
 from __future__ import annotations
 
@@ -18,82 +18,82 @@ from .problems import Problem
 HEADER_BYTES_MAX = 32 * 1024
 KEEP_ALIVE_S = 30
 REQUEST_WITHIN_S = 20.0
-"""From the first look at a connection, or the first byte of a later request, to the last byte of its body."""
+"""The time limit for receiving a whole request, from the connection's start or a later request's first byte."""
 CONNECTIONS_MAX = 2_000
 
-_at_rest: dict[LimitedProtocol, None] = {}
-"""Connections without a whole request, that which has been so for longest first."""
+_idle_connections: dict[LimitedProtocol, None] = {}
+"""The connections that have no complete request in progress, longest idle first."""
 
 
 class LimitedProtocol(HttpToolsProtocol):
-    """Refuses floods of headers and requests that never become whole; a problem document says so.
+    """An HTTP protocol that rejects oversized headers and slow requests with a problem document.
 
-    uvicorn has a time for the pause between two requests alone: whoever connects and says nothing, or half of
-    something, would keep a connection for ever, and enough of them the shop.
+    uvicorn limits only the idle time between requests. A client that sends nothing or half a request (Slowloris) could
+    hold its connection indefinitely, and enough such clients would block the shop.
     """
 
     _header_bytes = 0
-    _lateness: asyncio.TimerHandle | None = None
+    _request_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self._watch()
-        _at_rest[self] = None
+        self._start_request_timer()
+        _idle_connections[self] = None
         if self.limit_concurrency is not None and len(self.connections) >= self.limit_concurrency:
-            self._make_room()
+            self._evict_oldest_idle()
 
-    def _make_room(self) -> None:
-        """Whoever asks for something is served before whoever only holds a connection."""
-        oldest = next(iter(_at_rest))
-        del _at_rest[oldest]
+    def _evict_oldest_idle(self) -> None:
+        """Close the connection that has been idle longest, to free a slot for an active client."""
+        oldest = next(iter(_idle_connections))
+        del _idle_connections[oldest]
         oldest.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        _at_rest.pop(self, None)
-        self._stop_watching()
+        _idle_connections.pop(self, None)
+        self._cancel_request_timer()
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
         cycle = self.cycle
         if cycle is None or cycle.more_body or cycle.response_complete:
-            self._watch()
+            self._start_request_timer()
         else:
-            self._stop_watching()  # it is whole, and to be answered
-            _at_rest.pop(self, None)
+            self._cancel_request_timer()  # the request is complete and awaits its response
+            _idle_connections.pop(self, None)
 
-    def _watch(self) -> None:
-        if self._lateness is None and not self.transport.is_closing():
-            self._lateness = self.loop.call_later(REQUEST_WITHIN_S, self._on_late)
+    def _start_request_timer(self) -> None:
+        if self._request_timer is None and not self.transport.is_closing():
+            self._request_timer = self.loop.call_later(REQUEST_WITHIN_S, self._on_request_timeout)
 
-    def _stop_watching(self) -> None:
-        if self._lateness is not None:
-            self._lateness.cancel()
-            self._lateness = None
+    def _cancel_request_timer(self) -> None:
+        if self._request_timer is not None:
+            self._request_timer.cancel()
+            self._request_timer = None
 
-    def _on_late(self) -> None:
-        """Who has sent nothing is told nothing: a browser opens connections ahead of its need."""
+    def _on_request_timeout(self) -> None:
+        """Close a timed-out connection. Send 408 only if a request began, because browsers connect in advance."""
         is_answered = self.cycle is not None and self.cycle.scope is self.scope and self.cycle.response_started
         if self.scope is None or is_answered:
             self.transport.close()
         else:
-            detail = f"The request was not whole after {REQUEST_WITHIN_S:.0f} seconds, so nothing was done."
+            detail = f"The request was incomplete after {REQUEST_WITHIN_S:.0f} seconds, so nothing was done."
             self._end_with(Problem(408, "TooSlow", detail))
-        self._give_up_unread()
+        self._abort_later_if_unread()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
         if self.cycle.response_complete:  # else the next request has begun
-            _at_rest[self] = None
+            _idle_connections[self] = None
         if self.transport.is_closing():
-            self._give_up_unread()
+            self._abort_later_if_unread()
 
     def timeout_keep_alive_handler(self) -> None:
         super().timeout_keep_alive_handler()
-        self._give_up_unread()
+        self._abort_later_if_unread()
 
-    def _give_up_unread(self) -> None:
-        """A connection that is closed stays until its answer is read, which some never do."""
+    def _abort_later_if_unread(self) -> None:
+        """Schedule an abort if output is still buffered, in case the client never reads it."""
         if self.transport.get_write_buffer_size():
             self.loop.call_later(KEEP_ALIVE_S, self.transport.abort)
 
@@ -116,9 +116,9 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def send_400_response(self, msg: str) -> None:
         is_flood = self._header_bytes > HEADER_BYTES_MAX
-        problem = Problem(400, "NoRequest", "What came is no HTTP request.")
+        problem = Problem(400, "NoRequest", "The data received is not a valid HTTP request.")
         if is_flood:
-            problem = Problem(431, "HeadersTooLarge", f"Headers have at most {HEADER_BYTES_MAX:,} bytes together.")
+            problem = Problem(431, "HeadersTooLarge", f"Headers must total at most {HEADER_BYTES_MAX:,} bytes.")
         self._end_with(problem)
 
     def _end_with(self, problem: Problem) -> None:
@@ -132,14 +132,14 @@ class LimitedProtocol(HttpToolsProtocol):
 
 
 def listening(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
-    """A socket that listens. Raises ``ConfigError`` if the port is taken.
+    """Create and bind the server socket. Raises ``ConfigError`` if the address cannot be bound.
 
-    ``is_shared``: other processes that say so too may listen there; the kernel gives each connection to one of them.
+    ``is_shared`` sets SO_REUSEPORT, so that the kernel distributes connections among all processes that set it.
     """
     if not host:
-        raise ConfigError("--host is empty, which would be every address of this machine; say 0.0.0.0 if that is meant")
+        raise ConfigError("--host is empty; to listen on every address of this machine, pass 0.0.0.0")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # Without the protocol's name asyncio leaves Nagle's algorithm on, and each answer waits 40 ms for its second half.
+    # Without IPPROTO_TCP, asyncio leaves Nagle's algorithm on, which delays the second half of each response by 40 ms.
     found = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if is_shared:
@@ -149,12 +149,12 @@ def listening(host: str, port: int, *, is_shared: bool = False) -> socket.socket
     except (OSError, OverflowError) as error:
         found.close()
         problem = str(error).rstrip(".")
-        raise ConfigError(f"{host}:{port} can't be listened on ({problem}); choose another --host or --port") from None
+        raise ConfigError(f"cannot listen on {host}:{port} ({problem}); choose another --host or --port") from None
     return found
 
 
 def serve_forever(options: WebOptions, listener: socket.socket) -> None:
-    """Serves until a signal; requests under way are answered first."""
+    """Serve until a signal arrives, then finish the requests in flight."""
     write_no_core_dumps()
     config = uvicorn.Config(
         Shopfront(options),
@@ -164,7 +164,7 @@ def serve_forever(options: WebOptions, listener: socket.socket) -> None:
         log_level="warning",
         access_log=False,
         server_header=False,
-        proxy_headers=False,  # the application looks at them where it needs them
+        proxy_headers=False,  # the application handles them on the routes that need them
         timeout_keep_alive=KEEP_ALIVE_S,
         limit_concurrency=CONNECTIONS_MAX,
         timeout_graceful_shutdown=5,

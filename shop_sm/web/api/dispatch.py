@@ -1,6 +1,6 @@
-"""How one operation of the API is answered: who may ask, what comes in, what goes out, and every failure as a problem.
+"""Dispatch API requests: authenticate, decode the input, encode the response, and turn errors into problem documents.
 
-An operation is a row of a table (``api.OPERATIONS``); its route, its checks and its description are made from it.
+Each operation is a row of ``endpoints.OPERATIONS``. Its route, validation and OpenAPI description derive from that row.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from replog.errors import OutcomeUnknown, ReplogError
 from shop_sm.commands import Once, SingleCommand
 from shop_sm.results import Refusal, SingleResult
 from shop_sm.web.problems import Problem, failed, refused
-from shop_sm.web.services.authentication import Visitor, Visitors
+from shop_sm.web.services.authentication import Authenticator, User
 from shop_sm.web.services.payments import PaymentProvider
-from shop_sm.web.services.retrying_client import WITHIN_S, PatientShop
+from shop_sm.web.services.retrying_client import WITHIN_S, RetryingShop
 
 BODY_BYTES_MAX = 64 * 1024
 WITHIN_S_MAX = 60.0
 JSON = b"application/json"
 PROBLEM_JSON = b"application/problem+json"
 
-TOLD = (Problem, ReplogError, msgspec.MsgspecError, RecursionError, UnicodeError)
-"""What ends a request with a problem document of its own; anything else is a mistake of ours."""
+HANDLED_ERRORS = (Problem, ReplogError, msgspec.MsgspecError, RecursionError, UnicodeError)
+"""The exceptions that map to a specific problem document. Any other exception is a bug and causes a 500."""
 
 encode = msgspec.json.Encoder().encode
 
 
-class Who(enum.Enum):
-    """Who may ask for an operation."""
+class Role(enum.Enum):
+    """The role that a caller needs for an operation or page."""
 
     ANYBODY = "anybody"
     CUSTOMER = "a customer"
@@ -44,16 +44,16 @@ class Who(enum.Enum):
 
 @attrs.frozen
 class Service:
-    """What every request needs of its process."""
+    """The per-process services that all request handlers share."""
 
-    shop: PatientShop
-    visitors: Visitors
+    shop: RetryingShop
+    authenticator: Authenticator
     provider: PaymentProvider
 
 
 @attrs.frozen
 class Reply:
-    """``value`` is encoded as JSON."""
+    """An API response whose ``value`` is encoded as JSON. ``status`` 0 selects the operation's default status."""
 
     value: msgspec.Struct
     headers: tuple[tuple[bytes, bytes], ...] = ()
@@ -62,22 +62,21 @@ class Reply:
 
 @attrs.frozen
 class Call:
-    """One request that was let in.
+    """An API request that has passed authorisation.
 
-    Parameters
-    ----------
-    client: the address it comes from.
-    is_once: it is one that only an Idempotency-Key makes safe to repeat.
-    key: the request's Idempotency-Key, or nothing.
-    request: a digest of what was asked.
-    within_s: how long whoever asks is ready to wait (``Prefer: wait=5``).
-    done: where to look at what it has done so far: a failure after that is not one of a request that did nothing.
+    Attributes:
+        client: The client's network address.
+        is_once: Whether the operation is safe to retry only with an Idempotency-Key.
+        key: The request's Idempotency-Key, or an empty string.
+        request: A digest of the request's path and body.
+        within_s: How long the client is willing to wait (``Prefer: wait=5``).
+        done: URLs of the resources changed so far. After the first change, a failure is reported as an unknown outcome.
     """
 
     service: Service
     headers: dict[bytes, bytes]
     parameters: dict[str, str]
-    visitor: Visitor | None
+    visitor: User | None
     client: tuple[str, int] | None
     is_once: bool
     key: str
@@ -87,16 +86,16 @@ class Call:
 
     @property
     def customer(self) -> str:
-        assert self.visitor is not None, "the operation is not for anybody"
+        assert self.visitor is not None, "the operation must require authentication"
         return self.visitor.customer
 
-    async def run(self, command: SingleCommand, instance: str, *, is_refusal_told: bool = True) -> SingleResult:
-        """Runs a command, under the idempotency key if one came. Raises ``Problem`` for a refusal or a failure.
+    async def run(self, command: SingleCommand, instance: str, *, raises_refusal: bool = True) -> SingleResult:
+        """Run a command, under the request's idempotency key if any. Raises ``Problem`` on a refusal or failure.
 
-        Parameters
-        ----------
-        instance: the URL that tells what became of it.
-        is_refusal_told: False for who looks at a refusal himself.
+        Args:
+            command: The command to submit.
+            instance: The URL at which the client can check the outcome.
+            raises_refusal: If false, return a refusal instead of raising it.
         """
         wrapped = Once(self.customer, self.key, self.request, command) if self.key else command
         try:
@@ -105,38 +104,39 @@ class Call:
             raise self.failed(error, instance) from None
         if not isinstance(result, Refusal):
             self.done.append(instance)
-        elif is_refusal_told:
+        elif raises_refusal:
             raise refused(result)
         return result
 
     def failed(self, error: ReplogError, instance: str = "") -> Problem:
-        """The failure as this request has to be told of it."""
+        """Convert a replog error to a ``Problem``, allowing for changes that this request has already made."""
         if self.done:
             return failed(OutcomeUnknown(str(error)), self.done[-1])
         if self.is_once and not self.key:
             return failed(
-                error, instance, again="Look there first: without an Idempotency-Key the same again is another one"
+                error, instance, again="Look there first: without an Idempotency-Key, a retry may create a duplicate"
             )
         return failed(error, instance)
 
 
 @attrs.frozen
 class Operation:
-    """A row of the API's table.
+    """The definition of one API operation.
 
-    Parameters
-    ----------
-    act: called with the ``Call``, and with the body or the query if the operation has one.
-    body, query: their types.
-    answer: the type of the answer; ``status`` is its status.
-    is_once: takes an Idempotency-Key.
+    Attributes:
+        act: The handler. It receives the ``Call`` and, if the operation has one, the decoded body or query string.
+        answer: The type of the response body.
+        body: The type of the request body.
+        query: The type of the query parameters.
+        status: The HTTP status on success.
+        is_once: Whether the operation accepts an Idempotency-Key.
     """
 
     method: str
     path: str
     act: Callable[..., Awaitable[Reply]]
     answer: type[msgspec.Struct]
-    who: Who = Who.ANYBODY
+    who: Role = Role.ANYBODY
     body: type[msgspec.Struct] | None = None
     query: type[msgspec.Struct] | None = None
     status: int = 200
@@ -148,7 +148,7 @@ class Operation:
 
 
 class Endpoint:
-    """An operation as an ASGI application."""
+    """The ASGI application that serves one API operation."""
 
     def __init__(self, operation: Operation, service: Service) -> None:
         self._operation = operation
@@ -160,12 +160,12 @@ class Endpoint:
             reply = await self._reply(scope, receive)
             status, headers, body = reply.status or self._operation.status, list(reply.headers), encode(reply.value)
             kind = JSON
-        except TOLD as error:
+        except HANDLED_ERRORS as error:
             problem = problem_of(error)
             status, headers, body = problem.status, problem.headers(), encode(problem.document())
             kind = PROBLEM_JSON
         if status == 304:
-            body = b""  # without a length: it would be taken for that of the product
+            body = b""  # no Content-Length: clients would take it for the resource's length
         else:
             headers += [(b"content-type", kind), (b"content-length", str(len(body)).encode())]
         await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -174,7 +174,7 @@ class Endpoint:
     async def _reply(self, scope: Scope, receive: Receive) -> Reply:
         operation = self._operation
         headers = dict(scope["headers"])
-        visitor = await self._let_in(headers)
+        visitor = await self._authenticate(headers)
         arguments: list[Any] = []
         raw = b""
         if self._decode is not None:
@@ -185,7 +185,7 @@ class Endpoint:
                 arguments.append(self._decode(raw))
             except msgspec.ValidationError as error:
                 if "unknown field" in str(error):
-                    msgspec.json.decode(raw)  # what goes on as no JSON is told so instead
+                    msgspec.json.decode(raw)  # if the rest is malformed JSON, report that instead
                 raise
         if operation.query is not None:
             arguments.append(parse_query(scope["query_string"], operation.query))
@@ -203,31 +203,31 @@ class Endpoint:
         )
         return await operation.act(call, *arguments)
 
-    async def _let_in(self, headers: dict[bytes, bytes]) -> Visitor | None:
-        """Raises ``Problem`` 401 or 403."""
-        if self._operation.who is Who.ANYBODY:
+    async def _authenticate(self, headers: dict[bytes, bytes]) -> User | None:
+        """Return the authenticated user, or None for a public operation. Raises ``Problem`` 401 or 403."""
+        if self._operation.who is Role.ANYBODY:
             return None
         kind, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
-        found = await self._service.visitors.who(token.strip()) if kind.lower() == "bearer" else None
+        found = await self._service.authenticator.who(token.strip()) if kind.lower() == "bearer" else None
         if found is None:
             detail = "This needs a token: POST /api/sessions, then send Authorization: Bearer TOKEN."
             raise Problem(401, "LogInFirst", detail)
-        if self._operation.who is Who.MERCHANT and not found.visitor.is_merchant:
+        if self._operation.who is Role.MERCHANT and not found.visitor.is_merchant:
             raise Problem(403, "MerchantsOnly", "Only a merchant may do this.")
         return found.visitor
 
 
 def key_of(headers: dict[bytes, bytes]) -> str:
-    """Raises ``Problem`` 400 for an empty one: whoever sends it believes that he is safe."""
+    """Return the Idempotency-Key header, if sent. Raises ``Problem`` 400 if it is empty and so protects nothing."""
     sent = headers.get(b"idempotency-key")
     key = (sent or b"").decode("latin-1").strip('" ')
     if sent is not None and not key:
-        raise Problem(400, "EmptyKey", "The Idempotency-Key is empty, so it protects from nothing; nothing was done.")
+        raise Problem(400, "EmptyKey", "The Idempotency-Key must not be empty; nothing was done.")
     return key
 
 
 async def read_body(receive: Receive) -> bytes:
-    """Raises ``Problem`` 413 as soon as it is too much, and for half a body whose sender has gone."""
+    """Read a request body. Raises ``Problem`` 413 once it is too large, or 400 if the client disconnects early."""
     message = await receive()
     body: bytes = message.get("body", b"")
     while message.get("more_body") and len(body) <= BODY_BYTES_MAX:
@@ -236,14 +236,14 @@ async def read_body(receive: Receive) -> bytes:
     if message["type"] == "http.disconnect":
         raise Problem(400, "NotWhole", "The connection ended in the middle of the request, so nothing was done.")
     if len(body) > BODY_BYTES_MAX:
-        raise Problem(413, "TooLarge", f"A body has at most {BODY_BYTES_MAX:,} bytes.")
+        raise Problem(413, "TooLarge", f"The request body must be at most {BODY_BYTES_MAX:,} bytes.")
     return body
 
 
 def parse_fields(text: str, fields_max: int) -> dict[str, list[str]]:
-    """Of a form or a query. Raises ``Problem`` 400 for too many."""
+    """Parse a URL-encoded form or query string. Raises ``Problem`` 400 if it has too many fields."""
     if text.count("&") >= fields_max:
-        raise Problem(400, "TooManyFields", f"At most {fields_max} fields are taken at once; nothing was done.")
+        raise Problem(400, "TooManyFields", f"A request must have at most {fields_max} fields; nothing was done.")
     return parse_qs(text, keep_blank_values=True, errors="strict")
 
 
@@ -258,7 +258,7 @@ def parse_query(raw: bytes, kind: type[msgspec.Struct]) -> msgspec.Struct:
 
 
 def wanted_within_s(prefer: bytes) -> float:
-    """``wait=N`` of RFC 7240, within what we bear."""
+    """Return the timeout from a ``Prefer: wait=N`` header (RFC 7240), clamped to our limits, or the default."""
     for part in prefer.split(b","):
         name, _, value = part.strip().partition(b"=")
         if name == b"wait" and value.isdigit() and len(value) < 5:
@@ -267,7 +267,7 @@ def wanted_within_s(prefer: bytes) -> float:
 
 
 def problem_of(error: Exception) -> Problem:
-    """What a request is told about whatever ended it."""
+    """Convert an exception to the ``Problem`` that the client receives. Re-raise an unexpected exception."""
     match error:
         case Problem():
             return error

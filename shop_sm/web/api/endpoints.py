@@ -1,4 +1,4 @@
-"""The operations of the HTTP API, one function each, and their table."""
+"""The HTTP API's handlers and routing table. A handler's first docstring line is its OpenAPI summary."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ from shop_sm.web.services.order_transitions import Step, refusal_of
 from shop_sm.web.services.payments import pay
 
 from . import schemas
-from .dispatch import Call, Operation, Reply, Who
+from .dispatch import Call, Operation, Reply, Role
 
 Kind = TypeVar("Kind")
 LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 PAIRS = [first + second for first in LETTERS for second in LETTERS]
-"""Ten bits each, as base 32 writes them."""
+"""All pairs of base32 characters. Each pair encodes ten bits."""
 TAG = re.compile(rb'(?<!W/)"([0-9]{1,16})\.[0-9]+"')
-"""A product's, of which the revision is the first part."""
+"""Matches a product's strong ETag and captures its first part, the revision."""
 
 
 async def ask(call: Call, query: queries.Query, kind: type[Kind]) -> Kind:
-    """A query's answer. Raises ``Problem`` if there is none."""
+    """Run a query and return its answer. Raises ``Problem`` if it fails, is invalid or finds nothing."""
     try:
         answer = await call.service.shop.ask(query, within_s=call.within_s)
     except ReplogError as error:
@@ -61,21 +61,21 @@ async def ask(call: Call, query: queries.Query, kind: type[Kind]) -> Kind:
 
 
 async def sign_up(call: Call, login: schemas.Login) -> Reply:
-    """Make an account, and log in."""
-    visitor = await call.service.visitors.sign_up(login.name, login.password, network_of(call.client))
-    return Reply(schemas.Session(visitor.customer, call.service.visitors.token_for(visitor)))
+    """Create an account and log in."""
+    visitor = await call.service.authenticator.sign_up(login.name, login.password, network_of(call.client))
+    return Reply(schemas.Session(visitor.customer, call.service.authenticator.token_for(visitor)))
 
 
 async def log_in(call: Call, login: schemas.Login) -> Reply:
-    """Get a token for name and password."""
-    visitor = await call.service.visitors.log_in(login.name, login.password, network_of(call.client))
-    return Reply(schemas.Session(visitor.customer, call.service.visitors.token_for(visitor)))
+    """Exchange a name and password for a bearer token."""
+    visitor = await call.service.authenticator.log_in(login.name, login.password, network_of(call.client))
+    return Reply(schemas.Session(visitor.customer, call.service.authenticator.token_for(visitor)))
 
 
 async def log_out(call: Call) -> Reply:
-    """End all sessions of the account; every process knows within five seconds."""
+    """End all sessions of the account. This takes effect in every web process within five seconds."""
     assert call.visitor is not None
-    await call.service.visitors.end_sessions(call.visitor)
+    await call.service.authenticator.end_sessions(call.visitor)
     return Reply(schemas.Done())
 
 
@@ -83,17 +83,17 @@ async def log_out(call: Call) -> Reply:
 
 
 async def list_products(call: Call, asked: schemas.ProductsAsked) -> Reply:
-    """List products in order of sku."""
+    """List products in SKU order."""
     page = await ask(call, queries.ProductsQuery(asked.prefix, asked.after, asked.limit), answers.ProductsPage)
     return Reply(schemas.Products([schemas.product_view(one) for one in page.products], page.next_after))
 
 
-async def show_product(call: Call, *, is_asked: bool = True) -> Reply:
-    """Show a product with its stock; its ETag changes with both."""
+async def show_product(call: Call, *, is_conditional: bool = True) -> Reply:
+    """Get a product and its stock. The ETag changes when either changes."""
     product = await ask(call, queries.ProductQuery(call.parameters["sku"]), answers.ProductAnswer)
     tag = etag_of(product)
     known = {one.strip().removeprefix(b"W/") for one in call.headers.get(b"if-none-match", b"").split(b",")}
-    is_known = is_asked and (tag in known or b"*" in known)
+    is_known = is_conditional and (tag in known or b"*" in known)
     return Reply(schemas.product_view(product), ((b"etag", tag),), status=304 if is_known else 200)
 
 
@@ -102,18 +102,19 @@ def etag_of(product: answers.ProductAnswer) -> bytes:
 
 
 async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
-    """Add or change a product, and sell it; with If-Match only as it was seen, with If-None-Match: * only a new one."""
+    """Create or replace a product and put it on sale. Supports If-Match, and If-None-Match: * to create only."""
     sku = call.parameters["sku"]
     put = PutProduct(sku, parse_product_name(new.name), new.price_minor, new.currency, new.picture_url)
     revision = await seen_revision(call, sku)
     await call.run(put if revision is None else ChangeProduct(put, revision), f"/api/products/{sku}")
-    return await show_product(call, is_asked=False)
+    return await show_product(call, is_conditional=False)
 
 
 async def seen_revision(call: Call, sku: str) -> int | None:
-    """At which the product must stand, 0: it must not be there; None: whoever asks has not said.
+    """Return the product revision that the request's preconditions require: 0 for "must not exist", None for any.
 
-    What was sold since changes a product's tag, and nothing that a merchant writes: the revision in it is what counts.
+    Only the revision part of the ETag is compared. Sales change the other part, but do not conflict with a merchant's
+    edit.
     """
     if call.headers.get(b"if-none-match", b"").strip() == b"*":
         return 0
@@ -123,10 +124,10 @@ async def seen_revision(call: Call, sku: str) -> int | None:
     revisions = [int(digits) for digits in TAG.findall(seen)]
     if len(revisions) == 1:
         return revisions[0]
-    stands = await revision_of(call, sku)
-    if not stands or (stands not in revisions and seen.strip() != b"*"):
-        raise refused(ProductChanged(sku, stands))
-    return stands
+    current = await revision_of(call, sku)
+    if not current or (current not in revisions and seen.strip() != b"*"):
+        raise refused(ProductChanged(sku, current))
+    return current
 
 
 async def revision_of(call: Call, sku: str) -> int:
@@ -135,7 +136,7 @@ async def revision_of(call: Call, sku: str) -> int:
 
 
 async def withdraw_product(call: Call) -> Reply:
-    """Take no new orders for a product."""
+    """Stop accepting new orders for a product."""
     sku = call.parameters["sku"]
     seen = await seen_revision(call, sku)
     await call.run(WithdrawProduct(sku, -1 if seen is None else seen), f"/api/products/{sku}")
@@ -143,7 +144,7 @@ async def withdraw_product(call: Call) -> Reply:
 
 
 async def adjust_stock(call: Call, new: schemas.NewAdjustment) -> Reply:
-    """Book goods received or lost, once under the reference."""
+    """Record goods received or lost. Each reference is applied only once."""
     sku = call.parameters["sku"]
     command = AdjustStock(sku, new.delta, new.reference, new.reason)
     result = await call.run(command, f"/api/products/{sku}/adjustments")
@@ -152,7 +153,7 @@ async def adjust_stock(call: Call, new: schemas.NewAdjustment) -> Reply:
 
 
 async def list_adjustments(call: Call, asked: schemas.AdjustmentsAsked) -> Reply:
-    """A product's stock ledger, in order of the references."""
+    """List a product's stock adjustments, sorted by reference."""
     query = queries.AdjustmentsQuery(call.parameters["sku"], asked.after, asked.limit)
     page = await ask(call, query, answers.AdjustmentsPage)
     found = [
@@ -165,19 +166,19 @@ async def list_adjustments(call: Call, asked: schemas.AdjustmentsAsked) -> Reply
 
 
 async def show_cart(call: Call) -> Reply:
-    """Show the customer's cart and what it would cost."""
+    """Get the customer's cart and its price."""
     return Reply(schemas.cart_view(await ask(call, queries.CartQuery(call.customer), answers.CartAnswer)))
 
 
 async def set_cart(call: Call, new: schemas.NewQuantity) -> Reply:
-    """Say how many of a product lie in the cart; 0 takes it out."""
+    """Set the quantity of a product in the cart. A quantity of 0 removes it."""
     await call.run(SetCart(call.customer, call.parameters["sku"], new.quantity), "/api/cart")
     return await show_cart(call)
 
 
 async def place_order(call: Call, new: schemas.NewOrder) -> Reply:
-    """Place an order; its goods are reserved until it is due."""
-    drawn = call.service.visitors.mark(f"key {call.customer} {call.key}") if call.key else secrets.token_bytes(10)
+    """Place an order. Its goods are reserved until the payment deadline."""
+    drawn = call.service.authenticator.mark(f"key {call.customer} {call.key}") if call.key else secrets.token_bytes(10)
     order = order_id(drawn)
     where = f"/api/orders/{order}"
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
@@ -201,14 +202,14 @@ async def place_order(call: Call, new: schemas.NewOrder) -> Reply:
 
 
 def order_id(drawn: bytes) -> str:
-    """Like ``251218-7KQ2M9XAPN``: the day first, which keeps the store dense."""
+    """Build an order ID such as ``251218-7KQ2M9XAPN``. The date prefix keeps the store's pages dense."""
     number = int.from_bytes(drawn[:7], "big") >> 6
     letters = "".join([PAIRS[number >> shift & 1023] for shift in (40, 30, 20, 10, 0)])
     return f"{time.strftime('%y%m%d', time.gmtime())}-{letters}"
 
 
 async def list_orders(call: Call, asked: schemas.OrdersAsked) -> Reply:
-    """List the customer's orders, newest first; a merchant's with a status: all at it, oldest first."""
+    """List your orders, newest first. A merchant can pass a status to list all such orders, oldest first."""
     cursor = bytes.fromhex(asked.cursor)
     query: queries.Query = queries.CustomerOrdersQuery(call.customer, cursor, asked.limit)
     if asked.status is not None:
@@ -220,7 +221,7 @@ async def list_orders(call: Call, asked: schemas.OrdersAsked) -> Reply:
 
 
 async def own_order(call: Call) -> answers.OrderAnswer:
-    """Another customer's order is as unknown as one that is not there."""
+    """Return the order named in the path. Another customer's order is reported as not found, except to a merchant."""
     name = call.parameters["order"]
     order = await ask(call, queries.OrderQuery(name), answers.OrderAnswer)
     if call.visitor is None or not (call.visitor.is_merchant or order.customer == call.customer):
@@ -229,17 +230,17 @@ async def own_order(call: Call) -> answers.OrderAnswer:
 
 
 async def show_order(call: Call) -> Reply:
-    """Show an order, and so what became of it."""
+    """Get an order and its current status."""
     return Reply(schemas.order_view(await own_order(call)))
 
 
-async def standing(call: Call) -> Reply:
+async def order_summary(call: Call) -> Reply:
     order = await own_order(call)
     return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], order.total_minor))
 
 
 async def pay_order(call: Call, new: schemas.NewPayment) -> Reply:
-    """Pay an order with a card; the same attempt again pays nothing more."""
+    """Pay an order by card. Repeating the same attempt does not charge the card again."""
     order = await own_order(call)
     where = f"/api/orders/{order.order}"
     try:
@@ -250,15 +251,15 @@ async def pay_order(call: Call, new: schemas.NewPayment) -> Reply:
     if isinstance(result, Refusal):
         raise refused(result)
     if isinstance(result, RefundOwed):
-        raise Problem(409, "TooLate", "The order was over when the payment came; the money went back.")
-    return await standing(call)
+        raise Problem(409, "TooLate", "The order had expired or been cancelled, so the payment was refunded.")
+    return await order_summary(call)
 
 
 async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
-    """Cancel an order, or a part of it; what was paid goes back."""
+    """Cancel an order or part of it. Any amount already paid for it is refunded."""
     order = await own_order(call)
     if new.lines is None or new.reference is None:
-        return await take(call, CancelOrder(order.order))
+        return await apply_transition(call, CancelOrder(order.order))
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
     result = await call.run(
         CancelLines(order.order, new.reference, lines, tells_kinds=True), f"/api/orders/{order.order}"
@@ -267,26 +268,28 @@ async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
     return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], result.total_minor))
 
 
-async def take(call: Call, step: Step) -> Reply:
-    """A step of an order's life; where it stands then."""
-    refusal = refusal_of(step, await call.run(step, f"/api/orders/{step.order}", is_refusal_told=False))
+async def apply_transition(call: Call, step: Step) -> Reply:
+    """Apply a status transition to an order and respond with the resulting status."""
+    refusal = refusal_of(step, await call.run(step, f"/api/orders/{step.order}", raises_refusal=False))
     if refusal is not None:
         raise refused(refusal)
-    return await standing(call)
+    return await order_summary(call)
 
 
 async def ship_order(call: Call, parcel: schemas.Parcel) -> Reply:
-    """Record that a paid order has left the house."""
-    return await take(call, ShipOrder(call.parameters["order"], -1 if parcel.units is None else parcel.units))
+    """Mark a paid order as shipped."""
+    return await apply_transition(
+        call, ShipOrder(call.parameters["order"], -1 if parcel.units is None else parcel.units)
+    )
 
 
 async def deliver_order(call: Call) -> Reply:
-    """Record that a shipped order has arrived."""
-    return await take(call, DeliverOrder(call.parameters["order"]))
+    """Mark a shipped order as delivered."""
+    return await apply_transition(call, DeliverOrder(call.parameters["order"]))
 
 
 async def take_back(call: Call, new: schemas.NewReturn) -> Reply:
-    """Take back goods that had left the house; their price goes back."""
+    """Record a return of shipped goods. Their price is refunded."""
     order = await own_order(call)
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
     units = -1 if new.units is None else new.units
@@ -297,13 +300,13 @@ async def take_back(call: Call, new: schemas.NewReturn) -> Reply:
 
 
 async def list_days(call: Call, asked: schemas.OrdersAsked) -> Reply:
-    """Totals by day and currency, oldest first."""
+    """List the totals for each day and currency, oldest first."""
     page = await ask(call, queries.DaysQuery(bytes.fromhex(asked.cursor), asked.limit), answers.DaysPage)
     return Reply(schemas.Days([schemas.day_view(one) for one in page.days], page.next_cursor.hex()))
 
 
 async def list_events(call: Call, asked: schemas.EventsAsked) -> Reply:
-    """What has happened behind an event; the last 100,000 are kept. /events streams them."""
+    """List the events after an event number. The last 100,000 are retained. /events streams them."""
     page = await ask(call, queries.EventsQuery(asked.after, asked.limit), answers.EventsPage)
     found = [schemas.Event(one.number, one.kind, one.subject, one.customer, one.at_ms) for one in page.events]
     return Reply(schemas.Events(found, page.first))
@@ -311,36 +314,57 @@ async def list_events(call: Call, asked: schemas.EventsAsked) -> Reply:
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
-        "POST", "/api/orders", place_order, schemas.PlacedOrder, Who.CUSTOMER, schemas.NewOrder, status=201, is_once=True,
+        "POST",
+        "/api/orders",
+        place_order,
+        schemas.PlacedOrder,
+        Role.CUSTOMER,
+        schemas.NewOrder,
+        status=201,
+        is_once=True,
     ),
-    Operation("GET", "/api/orders", list_orders, schemas.Orders, Who.CUSTOMER, query=schemas.OrdersAsked),
-    Operation("GET", "/api/orders/{order}", show_order, schemas.Order, Who.CUSTOMER),
-    Operation("POST", "/api/orders/{order}/payment", pay_order, schemas.Standing, Who.CUSTOMER, schemas.NewPayment),
+    Operation("GET", "/api/orders", list_orders, schemas.Orders, Role.CUSTOMER, query=schemas.OrdersAsked),
+    Operation("GET", "/api/orders/{order}", show_order, schemas.Order, Role.CUSTOMER),
+    Operation("POST", "/api/orders/{order}/payment", pay_order, schemas.Standing, Role.CUSTOMER, schemas.NewPayment),
     Operation(
-        "POST", "/api/orders/{order}/cancellation", cancel_order, schemas.Standing, Who.CUSTOMER, schemas.NewCancellation,
+        "POST",
+        "/api/orders/{order}/cancellation",
+        cancel_order,
+        schemas.Standing,
+        Role.CUSTOMER,
+        schemas.NewCancellation,
     ),
-    Operation("POST", "/api/orders/{order}/shipment", ship_order, schemas.Standing, Who.MERCHANT, query=schemas.Parcel),
-    Operation("POST", "/api/orders/{order}/delivery", deliver_order, schemas.Standing, Who.MERCHANT),
-    Operation("POST", "/api/orders/{order}/return", take_back, schemas.Standing, Who.MERCHANT, schemas.NewReturn),
+    Operation(
+        "POST", "/api/orders/{order}/shipment", ship_order, schemas.Standing, Role.MERCHANT, query=schemas.Parcel
+    ),
+    Operation("POST", "/api/orders/{order}/delivery", deliver_order, schemas.Standing, Role.MERCHANT),
+    Operation("POST", "/api/orders/{order}/return", take_back, schemas.Standing, Role.MERCHANT, schemas.NewReturn),
     Operation("GET", "/api/products", list_products, schemas.Products, query=schemas.ProductsAsked),
     Operation("GET", "/api/products/{sku}", show_product, schemas.Product),
-    Operation("PUT", "/api/products/{sku}", put_product, schemas.Product, Who.MERCHANT, schemas.NewProduct),
-    Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Who.MERCHANT),
-    Operation("POST", "/api/products/{sku}/adjustments", adjust_stock, schemas.Stock, Who.MERCHANT, schemas.NewAdjustment,),
+    Operation("PUT", "/api/products/{sku}", put_product, schemas.Product, Role.MERCHANT, schemas.NewProduct),
+    Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Role.MERCHANT),
+    Operation(
+        "POST",
+        "/api/products/{sku}/adjustments",
+        adjust_stock,
+        schemas.Stock,
+        Role.MERCHANT,
+        schemas.NewAdjustment,
+    ),
     Operation(
         "GET",
         "/api/products/{sku}/adjustments",
         list_adjustments,
         schemas.Adjustments,
-        Who.MERCHANT,
+        Role.MERCHANT,
         query=schemas.AdjustmentsAsked,
     ),
-    Operation("GET", "/api/cart", show_cart, schemas.Cart, Who.CUSTOMER),
-    Operation("PUT", "/api/cart/{sku}", set_cart, schemas.Cart, Who.CUSTOMER, schemas.NewQuantity),
+    Operation("GET", "/api/cart", show_cart, schemas.Cart, Role.CUSTOMER),
+    Operation("PUT", "/api/cart/{sku}", set_cart, schemas.Cart, Role.CUSTOMER, schemas.NewQuantity),
     Operation("POST", "/api/customers", sign_up, schemas.Session, body=schemas.Login, status=201),
     Operation("POST", "/api/sessions", log_in, schemas.Session, body=schemas.Login, status=201),
-    Operation("DELETE", "/api/sessions", log_out, schemas.Done, Who.CUSTOMER),
-    Operation("GET", "/api/days", list_days, schemas.Days, Who.MERCHANT, query=schemas.OrdersAsked),
-    Operation("GET", "/api/events", list_events, schemas.Events, Who.MERCHANT, query=schemas.EventsAsked),
-)  # fmt: skip
-"""The first ones are looked for first: placing orders is what must be fast."""
+    Operation("DELETE", "/api/sessions", log_out, schemas.Done, Role.CUSTOMER),
+    Operation("GET", "/api/days", list_days, schemas.Days, Role.MERCHANT, query=schemas.OrdersAsked),
+    Operation("GET", "/api/events", list_events, schemas.Events, Role.MERCHANT, query=schemas.EventsAsked),
+)
+"""The API's routing table. Routes are matched in order, so the hot path, placing an order, comes first."""

@@ -1,4 +1,4 @@
-"""The API's description (OpenAPI 3.1), made from its table of operations and their types."""
+"""Generate the OpenAPI 3.1 document from the table of operations and their types."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import msgspec
 
 from shop_sm.web.problems import ProblemDocument
 
-from .dispatch import Operation, Who
+from .dispatch import Operation, Role
 
 REFERENCE = "#/components/schemas/{name}"
 PARAMETER = re.compile(r"\{(\w+)\}")
 
 
 def describe(operations: Iterable[Operation], version: str) -> dict[str, Any]:
-    """The whole document."""
+    """Return the complete OpenAPI document for ``operations``."""
     listed = list(operations)
     types = [kind for one in listed for kind in (one.answer, one.body, one.query) if kind is not None]
     _, schemas = msgspec.json.schema_components([ProblemDocument, *types], ref_template=REFERENCE)
@@ -53,7 +53,7 @@ def _operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
     }
     if operation.body is not None:
         found["requestBody"] = {"required": True, "content": _content("application/json", operation.body)}
-    if operation.who is not Who.ANYBODY:
+    if operation.who is not Role.ANYBODY:
         found["security"] = [{"token": []}]
         found["description"] = f"For {operation.who.value}."
     return found
@@ -83,13 +83,13 @@ def _headers(operation: Operation) -> list[dict[str, Any]]:
         "in": "header",
         "required": False,
         "schema": {"type": "string"},
-        "description": "wait=5: answer within five seconds (RFC 7240); what is no such wish is passed over.",
+        "description": "wait=5 asks for a response within five seconds (RFC 7240). Other preferences are ignored.",
     }
     key = {
         "name": "Idempotency-Key",
         "in": "header",
         "required": False,
         "schema": {"type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._~:@+-]{0,63}$"},
-        "description": "The same request under the same key has the same answer for 24 hours.",
+        "description": "For 24 hours, repeating a request with the same key returns the same response.",
     }
     return [wait, key] if operation.is_once else [wait]

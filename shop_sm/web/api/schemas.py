@@ -1,7 +1,7 @@
-"""What the API takes and gives, as JSON: the types from which its description is made, too.
+"""The JSON request and response types of the API. The OpenAPI document is generated from them.
 
-Amounts are whole minor units, times milliseconds since 1970, as everywhere in the shop.
-What is taken has no field that is not named here: a misspelt ``lines`` would cancel a whole order.
+Amounts are integers in minor units (cents). Times are milliseconds since 1970. Request bodies reject unknown fields,
+because otherwise a misspelt ``lines`` would cancel a whole order.
 """
 
 from __future__ import annotations
@@ -56,20 +56,20 @@ class Login(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Session(msgspec.Struct):
-    """``token`` goes into ``Authorization: Bearer``."""
+    """A login session. Send ``token`` in the ``Authorization: Bearer`` header."""
 
     customer: str
     token: str
 
 
 class Done(msgspec.Struct):
-    """It is so."""
+    """The response to a successful operation that returns no data."""
 
     ok: bool = True
 
 
 class ProductsAsked(msgspec.Struct):
-    """``after`` is the sku behind which the page begins."""
+    """Query parameters for listing products. The page starts after the SKU ``after``."""
 
     prefix: Annotated[str, msgspec.Meta(max_length=64)] = ""
     after: Annotated[str, msgspec.Meta(max_length=64)] = ""
@@ -77,14 +77,14 @@ class ProductsAsked(msgspec.Struct):
 
 
 class AdjustmentsAsked(msgspec.Struct):
-    """``after`` is the reference behind which the page begins."""
+    """Query parameters for listing stock adjustments. The page starts after the reference ``after``."""
 
     after: Annotated[str, msgspec.Meta(max_length=64)] = ""
     limit: Limit = 100
 
 
 class OrdersAsked(msgspec.Struct):
-    """``status`` is for merchants: without it a customer's own orders are meant."""
+    """Query parameters for listing orders. Only merchants may pass ``status``; without it, callers get their own."""
 
     status: StatusName | None = None
     cursor: Cursor = ""
@@ -104,7 +104,7 @@ class NewProduct(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Product(msgspec.Struct):
-    """``on_hand`` is free to order."""
+    """A product. ``on_hand`` is the number of units available to order."""
 
     sku: str
     name: str
@@ -117,14 +117,14 @@ class Product(msgspec.Struct):
 
 
 class Products(msgspec.Struct):
-    """``next`` is the ``after`` of the next page, empty on the last one."""
+    """A page of products. Pass ``next`` as ``after`` to get the next page; it is empty on the last page."""
 
     products: list[Product]
     next: str
 
 
 class NewAdjustment(msgspec.Struct, forbid_unknown_fields=True):
-    """``reference`` makes it happen once."""
+    """A request to adjust stock. Each ``reference`` is applied only once."""
 
     delta: Annotated[int, msgspec.Meta(ge=-ADJUSTMENT_MAX, le=ADJUSTMENT_MAX, extra_json_schema={"not": {"const": 0}})]
     reference: Identifier
@@ -137,7 +137,7 @@ class Stock(msgspec.Struct):
 
 
 class Adjustment(msgspec.Struct):
-    """``on_hand`` was free to order right after it."""
+    """A stock adjustment. ``on_hand`` is the available stock immediately afterwards."""
 
     reference: str
     delta: int
@@ -147,7 +147,7 @@ class Adjustment(msgspec.Struct):
 
 
 class Adjustments(msgspec.Struct):
-    """``next`` is the ``after`` of the next page, empty on the last one."""
+    """A page of stock adjustments. Pass ``next`` as ``after`` to get the next page; it is empty on the last page."""
 
     adjustments: list[Adjustment]
     next: str
@@ -163,7 +163,7 @@ class NewQuantity(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NewOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """``total_minor`` and ``currency`` are what the customer saw: another price is refused; left out, any is taken."""
+    """A request to place an order. If ``total_minor`` or ``currency`` is given, a different price is refused."""
 
     lines: Annotated[list[WantedLine], msgspec.Meta(min_length=1, max_length=LINES_MAX)]
     total_minor: Minor | None = None
@@ -172,7 +172,7 @@ class NewOrder(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PlacedOrder(msgspec.Struct):
-    """Its goods are reserved until ``due_ms``."""
+    """A newly placed order. Its goods are reserved until ``due_ms``."""
 
     order: str
     total_minor: int
@@ -191,7 +191,7 @@ class CartLine(msgspec.Struct):
 
 
 class Cart(msgspec.Struct):
-    """What a check-out would cost. The sums are 0 in a cart of several currencies, which takes several orders."""
+    """A cart and its checkout price. If it mixes currencies, the amounts are 0 and it needs several orders."""
 
     revision: int
     lines: list[CartLine]
@@ -204,9 +204,9 @@ class Cart(msgspec.Struct):
 
 
 class OrderLine(msgspec.Struct):
-    """``quantity`` is as it was ordered; ``cancelled`` units of it are neither sent nor in the order's total.
+    """One line of an order. Of the ordered ``quantity``, ``cancelled`` units are neither shipped nor in the total.
 
-    ``name`` is what the product was called when it was ordered; empty if the order did not keep it.
+    ``name`` is the product's name at order time, or empty if the order did not store it.
     """
 
     sku: str
@@ -217,7 +217,7 @@ class OrderLine(msgspec.Struct):
 
 
 class Order(msgspec.Struct):
-    """Times are 0 where it has not come to that; ``total_minor`` is of what is left of it."""
+    """An order. A timestamp is 0 if the step has not happened. ``total_minor`` excludes cancelled parts."""
 
     order: str
     customer: str
@@ -238,16 +238,16 @@ class Order(msgspec.Struct):
 
 
 class Orders(msgspec.Struct):
-    """``next`` is the ``cursor`` of the next page, empty on the last one."""
+    """A page of orders. Pass ``next`` as ``cursor`` to get the next page; it is empty on the last page."""
 
     orders: list[Order]
     next: str
 
 
 class NewPayment(msgspec.Struct, forbid_unknown_fields=True):
-    """``attempt`` is the same for each repetition, and another one after a card was declined.
+    """A request to pay an order. Keep ``attempt`` the same when retrying, and change it after a card is declined.
 
-    An order that costs nothing needs no ``card``.
+    A free order needs no ``card``.
     """
 
     card: Annotated[str, msgspec.Meta(max_length=40)] = ""
@@ -255,10 +255,11 @@ class NewPayment(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NewCancellation(msgspec.Struct, forbid_unknown_fields=True):
-    """Without both the whole order; with both that part of it, once under ``reference``.
+    """A request to cancel an order. Pass ``lines`` and ``reference`` to cancel a part, or neither to cancel everything.
 
-    One without the other is refused: a part without its lines would be the whole, and a second part under a reference
-    that nobody chose would be taken for the first one again.
+    Each ``reference`` is applied only once. Passing only one field is refused: missing lines would cancel the whole
+    order,
+    and a default reference would make a second partial cancellation look like a retry.
     """
 
     lines: Annotated[list[WantedLine], msgspec.Meta(min_length=1, max_length=LINES_MAX)] | None = None
@@ -266,17 +267,17 @@ class NewCancellation(msgspec.Struct, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if (self.lines is None) != (self.reference is None):
-            raise ValueError("A part of an order needs `lines` and a `reference`, the whole order neither")
+            raise ValueError("Pass both `lines` and `reference` to cancel part of an order, or neither to cancel all")
 
 
 class Parcel(msgspec.Struct):
-    """``units`` are the pieces in it: refused if the order has others by then. Left out, nobody counted."""
+    """Query parameters for a shipment. If ``units`` is given, it must equal the order's current number of units."""
 
     units: Units | None = None
 
 
 class NewReturn(msgspec.Struct, forbid_unknown_fields=True):
-    """What came back, once under ``reference``; refused if the order has others than the ``units`` that were seen."""
+    """A return of goods, applied once per ``reference``. If given, ``units`` must equal the order's current units."""
 
     lines: Annotated[list[WantedLine], msgspec.Meta(min_length=1, max_length=LINES_MAX)]
     reference: Identifier
@@ -284,7 +285,7 @@ class NewReturn(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Standing(msgspec.Struct):
-    """Where an order stands."""
+    """The current status and total of an order."""
 
     order: str
     status: StatusName
@@ -292,7 +293,7 @@ class Standing(msgspec.Struct):
 
 
 class Day(msgspec.Struct):
-    """Totals of one day (1970-01-01 is 0) and currency."""
+    """The totals of one day and currency. ``day`` counts days since 1970-01-01."""
 
     day: int
     currency: str
@@ -316,14 +317,14 @@ class Event(msgspec.Struct):
 
 
 class Events(msgspec.Struct):
-    """``first``: the oldest event that is kept. A reader that is further behind begins anew from the records."""
+    """A page of events. ``first`` is the oldest retained event; a reader that is further behind must resynchronise."""
 
     events: list[Event]
     first: int
 
 
 def same_fields(kind: type[msgspec.Struct], answer: object) -> dict[str, object]:
-    """The fields of ``answer`` that ``kind`` has under the same name."""
+    """Return the attributes of ``answer`` whose names are also fields of ``kind``."""
     return {name: getattr(answer, name) for name in kind.__struct_fields__ if hasattr(answer, name)}
 
 

@@ -1,4 +1,4 @@
-"""The merchant's desk: what to ship, what runs low, what was sold, and the catalogue with its stock."""
+"""The merchant's pages: orders to ship, low stock, sales, and catalogue management."""
 
 from __future__ import annotations
 
@@ -48,16 +48,16 @@ from .storefront import show_order
 LOW = 5
 SHOWN = 50
 SEARCHED_S = 1.0
-"""How long a page may look for what no list has alone: through a million products, about."""
+"""The time limit for a search that has no index. It is enough to scan about a million products."""
 DAYS_SHOWN = 30
 ROWS_A_PAGE = 100
 SEEN_TERMS = ("seen_tax_ppm", "seen_shipping_minor", "seen_free_from_minor")
 
 
 async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
-    """Of each list a page; the next one of it is behind what the address names.
+    """Render the merchant's dashboard, with one page of each list. The query string holds each list's cursor.
 
-    Sales and terms are those of one currency: the one that is asked for, or else that of most orders.
+    Sales, tax and shipping are shown for the requested currency, or else for the currency with the most orders.
     """
     to_ship, on_the_way = [
         await view.ask(queries.StatusOrdersQuery(status, view.cursor(name), SHOWN), answers.OrdersPage)
@@ -93,7 +93,7 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
 
 
 async def running_low(view: View, after: str) -> answers.ProductsPage:
-    """An answer may have looked at thousands of products and found none, so it takes several, for a time."""
+    """Collect a page of low-stock products. One query may find none, so repeat it for up to ``SEARCHED_S``."""
     until_s = anyio.current_time() + SEARCHED_S
     found: list[answers.ProductAnswer] = []
     while True:
@@ -105,7 +105,7 @@ async def running_low(view: View, after: str) -> answers.ProductsPage:
 
 
 async def some_debts(view: View) -> list[answers.OrderAnswer]:
-    """Orders of which money is owed back, as many as are found in time; the books have the sum of all."""
+    """Return the orders with a refund due that can be found within ``SEARCHED_S``. The list may be incomplete."""
     found: list[answers.OrderAnswer] = []
     with anyio.move_on_after(SEARCHED_S):
         async with aclosing(find_debts(partial(view.service.shop.ask, within_s=WITHIN_S))) as debts:
@@ -117,7 +117,7 @@ async def some_debts(view: View) -> list[answers.OrderAnswer]:
 
 
 async def last_days(view: View, currency: str) -> list[tuple[int, int]]:
-    """(day, revenue) of the last days, those without an order too."""
+    """Return (day, revenue) for each of the last ``DAYS_SHOWN`` days, including days without orders."""
     today = int(time.time()) // 86_400
     first = today - DAYS_SHOWN + 1
     cursor = first.to_bytes(2, "big")
@@ -132,7 +132,7 @@ async def last_days(view: View, currency: str) -> list[tuple[int, int]]:
 
 
 async def advance(view: View) -> Response:
-    """Ship or deliver; twice is as good as once. What was cancelled while it was packed is not sent."""
+    """Mark an order as shipped or delivered, idempotently. Refuse to ship if it was cancelled during packing."""
     order = view.parameter("order")
     step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if "ship" in view.form else DeliverOrder(order)
     refusal = refusal_of(step, await view.run(step))
@@ -144,8 +144,11 @@ async def advance(view: View) -> Response:
 
 
 async def take_back(view: View) -> Response:
-    """Goods that came back, by line. The reference was made with the page, so a double click books once, and what
-    somebody else took back since is not taken back again."""
+    """Record returned goods from the return form.
+
+    The form carries a reference, so a double click records one return. It also carries the order's unit count, so goods
+    that another user has recorded meanwhile are not returned twice.
+    """
     order, form = view.parameter("order"), view.form
     came = {name[6:]: parse_quantity(text or "0") for name, text in form.items() if name.startswith("units-")}
     lines = [Wanted(sku, units) for sku, units in came.items() if units]
@@ -184,7 +187,7 @@ async def show_product(view: View, status: int = 200, trouble: str = "") -> Resp
 
 
 async def newest_first(view: View, sku: str) -> list[answers.AdjustmentAnswer]:
-    """A product's whole ledger: the shop has it in the order of the references, which says nothing of the time."""
+    """Return a product's whole stock ledger, newest first. The shop stores it by reference, so it is sorted here."""
     found: list[answers.AdjustmentAnswer] = []
     after = ""
     while True:
@@ -196,9 +199,9 @@ async def newest_first(view: View, sku: str) -> list[answers.AdjustmentAnswer]:
 
 
 async def put_product(view: View) -> Response:
-    """Adds a product or changes it, unless somebody else did since the form was made.
+    """Create or update a product, unless another user has changed it since the form was rendered.
 
-    One that is off the shelf stays there, unless that is what the merchant wants to change.
+    A withdrawn product stays withdrawn unless the merchant chooses to sell it again.
     """
     form = view.form
     sku, currency = form.get("sku", "") or view.request.path_params.get("sku", ""), form.get("currency", "")
@@ -214,7 +217,7 @@ async def put_product(view: View) -> Response:
 
 
 async def show_typed_product(view: View, problem: Problem) -> Response:
-    """The form as it was typed; beside a product that somebody else has changed, what that is now."""
+    """Render the product form again with an error. Keep the input, or show the current values after a conflict."""
     if "sku" not in view.request.path_params:
         return await list_products(view, problem.status, problem.detail)
     if problem.code == "ProductChanged":
@@ -223,13 +226,13 @@ async def show_typed_product(view: View, problem: Problem) -> Response:
 
 
 async def withdraw_product(view: View) -> Response:
-    """Unless somebody changed it since the page was made."""
+    """Withdraw a product, unless another user has changed it since the page was rendered."""
     await view.do(WithdrawProduct(view.parameter("sku"), parse_hidden(view.form.get("revision", ""))))
     return view.go("/desk/products")
 
 
 async def adjust_stock(view: View) -> Response:
-    """The reference was made with the page, so a double click books once."""
+    """Adjust a product's stock. The form carries a reference, so a double click is applied once."""
     form = view.form
     try:
         delta = parse_pieces(form.get("delta", ""))
@@ -243,9 +246,10 @@ async def adjust_stock(view: View) -> Response:
 
 
 async def set_terms(view: View) -> Response:
-    """Tax in percent, shipping as money; refused if they are not as the page showed them.
+    """Set tax (in percent) and shipping, unless they have changed since the page was rendered.
 
-    The page shows those of one currency. Whoever writes another one has seen none, and sees them first if there are.
+    The page shows the settings of one currency. If the merchant enters another currency that already has settings, the
+    change is refused and those settings are shown first.
     """
     form = view.form
     currency = form.get("currency", "")

@@ -1,4 +1,4 @@
-"""A plot as SVG, made here: no script, and the colours of the page's style."""
+"""Render charts as inline SVG, without JavaScript. The page's style sheet supplies the colours."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ LEFT, BOTTOM, TOP = 4, 28, 34
 
 
 def bars(days: Sequence[tuple[int, int]], currency: str) -> Markup:
-    """Money by day: from zero up, the best and the last day labelled."""
+    """Render a bar chart of revenue by day, with a zero baseline and value labels on the best and the last day."""
     most = max((amount for _, amount in days), default=0)
     step = (WIDTH - 2 * LEFT) / max(len(days), 1)
-    room = HEIGHT - BOTTOM - TOP
+    plot_height = HEIGHT - BOTTOM - TOP
     parts = []
     best = next((index for index, (_, amount) in enumerate(days) if amount == most and most), -1)
     for index, (day, amount) in enumerate(days):
-        height = amount / most * room if most else 0
+        height = amount / most * plot_height if most else 0
         x, y = LEFT + index * step, HEIGHT - BOTTOM - height
         date = EPOCH + datetime.timedelta(days=day)
         text = f"{date.day} {date:%B}: {format_money(amount, currency)}"

@@ -1,4 +1,4 @@
-"""Pictures of the demonstration's goods: a drawing in a colour, so that nothing is fetched from elsewhere."""
+"""Product images for the demo catalogue: tinted SVG templates, so that pages need no external resources."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DRAWINGS = {
 
 
 def picture(name: str) -> str | None:
-    """``tin-2f6b4f.svg``: a green tin; None for what is no such name."""
+    """Return the SVG for a name such as ``tin-2f6b4f.svg`` (drawing and hex colour), or None for an unknown name."""
     match = PICTURE_NAME.fullmatch(name)
     if match is None or match.group(1) not in DRAWINGS:
         return None
@@ -28,6 +28,6 @@ def picture(name: str) -> str | None:
 
 
 def mixed(colour: str, other: int, share: float) -> str:
-    """A colour with a share of white or black."""
+    """Blend a hex colour with the grey level ``other`` (0 to 255), which gets the weight ``share``."""
     parts = (int(colour[index : index + 2], 16) for index in (0, 2, 4))
     return "#" + "".join(f"{round(part * (1 - share) + other * share):02x}" for part in parts)

@@ -1,8 +1,7 @@
-"""One request for a page: who asks, what the form said, and the answer as HTML.
+"""Request handling for HTML pages: authentication, form parsing, cookies and template rendering.
 
-Forms are safe to send twice, so there is no token in them against double clicks. Against other sites it is enough to
-ask the browser where a request comes from (``Sec-Fetch-Site``, or ``Origin``): every browser of these years says so,
-and no page can make it lie.
+Forms are idempotent, so they need no token against double submission. CSRF protection checks the ``Sec-Fetch-Site`` or
+``Origin`` header, which all current browsers send and a page cannot forge.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ from shop_sm.commands import SingleCommand, Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
 from shop_sm.model.money import format_amount, format_money, format_percent
 from shop_sm.model.refunds_due import refund_command
-from shop_sm.model.validation import is_identifier, one_name, short
+from shop_sm.model.validation import is_identifier, normalize_name, short
 from shop_sm.order_status import Status
 from shop_sm.results import Refusal, SingleResult, UnknownSku
-from shop_sm.web.api.dispatch import TOLD, Service, Who, parse_fields, problem_of, read_body
+from shop_sm.web.api.dispatch import HANDLED_ERRORS, Role, Service, parse_fields, problem_of, read_body
 from shop_sm.web.api.schemas import STATUS_NAMES
 from shop_sm.web.problems import Problem, failed, refused
-from shop_sm.web.services.authentication import Token, Visitor
+from shop_sm.web.services.authentication import Token, User
 from shop_sm.web.services.payments import is_of_provider
 from shop_sm.web.services.retrying_client import WITHIN_S
 
 SESSION = "session"
 GUEST_CART = "cart"
 GUEST_CART_CHARS_MAX = 3_900
-"""Browsers pass over a cookie of more than 4,096 bytes with its name."""
+"""The size limit of the guest cart cookie. Browsers ignore cookies larger than 4,096 bytes including the name."""
 FORM = "application/x-www-form-urlencoded"
 FIELDS_MAX = 300
 SECRET = {"password", "card"}
@@ -51,7 +50,7 @@ POLICY = (
     "form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
 )
 SAFETY = {"content-security-policy": POLICY, "x-content-type-options": "nosniff", "referrer-policy": "same-origin"}
-"""Headers of every page, also of one that is not there."""
+"""The security headers of every page, including error pages."""
 STATUS_WORDS = {
     Status.PLACED: "waits for payment",
     Status.PAID: "paid",
@@ -62,26 +61,26 @@ STATUS_WORDS = {
     Status.REFUND_DUE: "money goes back",
     Status.REFUNDED: "money went back",
 }
-NOTHING_IN_IT = answers.CartAnswer(0, [], "", 0, 0, 0, 0, 0)
+EMPTY_CART = answers.CartAnswer(0, [], "", 0, 0, 0, 0, 0)
 Kind = TypeVar("Kind")
 
 
 def money(minor: int, currency: str) -> str:
-    """``EUR`` and its like with their sign, everything else as the shop writes it."""
+    """Format an amount with a currency symbol for EUR, USD and GBP, or with the currency code otherwise."""
     amount, _, code = format_money(minor, currency).partition(" ")
     sign = {"EUR": "€", "USD": "$", "GBP": "£"}.get(code)
     return f"{sign}{amount}" if sign else f"{amount} {code}"
 
 
 def moment(at_ms: int) -> str:
-    """``18 December 2025, 15:04`` in UTC: orders are looked up years later."""
+    """Format a timestamp as ``18 December 2025, 15:04 UTC``, with the year because orders are viewed years later."""
     at = datetime.datetime.fromtimestamp(at_ms / 1000, datetime.UTC)
     return f"{at.day} {at:%B %Y, %H:%M} UTC"
 
 
 def called(product: answers.ProductAnswer) -> str:
-    """By its name, or by its number where an old one shows nothing: a merchant has to be able to click on it."""
-    return product.name if one_name(product.name) else product.sku
+    """Return a product's name, or its SKU if the name is invisible, so that a link to it can be clicked."""
+    return product.name if normalize_name(product.name) else product.sku
 
 
 def _environment() -> jinja2.Environment:
@@ -109,12 +108,11 @@ ENVIRONMENT = _environment()
 
 @attrs.define
 class View:
-    """One request for a page.
+    """The context of one page request, with helpers for queries, commands and rendering.
 
-    Parameters
-    ----------
-    form: what was sent, each field once.
-    cookies: set with the answer; an empty value deletes one.
+    Attributes:
+        form: The submitted form, with one value per field.
+        cookies: The cookies to set in the response. An empty value deletes a cookie.
     """
 
     service: Service
@@ -124,29 +122,29 @@ class View:
     cookies: dict[str, str] = attrs.field(factory=dict)
 
     @property
-    def visitor(self) -> Visitor | None:
+    def visitor(self) -> User | None:
         return self.token.visitor if self.token else None
 
     @property
     def customer(self) -> str:
-        """Raises ``SignInFirst`` for a guest."""
+        """The logged-in customer's ID. Raises ``SignInFirst`` for a guest."""
         if self.token is None:
             raise SignInFirst
         return self.token.visitor.customer
 
     def parameter(self, name: str) -> str:
-        """Of the path."""
+        """Return the value of a path parameter."""
         return str(self.request.path_params[name])
 
     def cursor(self, name: str) -> bytes:
-        """Where a list goes on, as the address says; an address that was cut off begins it again."""
+        """Return a pagination cursor from the query string. An invalid one restarts the list from the beginning."""
         try:
             return bytes.fromhex(self.request.query_params.get(name, ""))
         except ValueError:
             return b""
 
     async def ask(self, query: queries.Query, kind: type[Kind], *, consistency: Consistency = "linearizable") -> Kind:
-        """Raises ``Problem`` for what is not there."""
+        """Run a query and return its answer. Raises ``Problem`` 404 if it finds nothing or is invalid."""
         answer = await self.service.shop.ask(query, within_s=WITHIN_S, consistency=consistency)
         if isinstance(answer, NotFound | InvalidQuery):
             raise refused(answer) if isinstance(answer, NotFound) else Problem(404, "NotFound", str(answer))
@@ -154,21 +152,21 @@ class View:
         return answer
 
     async def run(self, command: SingleCommand) -> SingleResult:
-        """A refusal is an answer here: the page says what to do about it. Raises ``Problem`` if the log fails."""
+        """Run a command and return its result, which may be a refusal. Raises ``Problem`` if the cluster fails."""
         try:
             return await self.service.shop.run(command, within_s=WITHIN_S)
         except ReplogError as error:
             raise failed(error) from None
 
     async def run_batch(self, batch: Sequence[SingleCommand]) -> list[SingleResult]:
-        """Together or not at all: of a form that failed half of it would else be done. As ``run``, one result each."""
+        """Run commands like ``run``, but in one log entry, so that a failure cannot leave a form half applied."""
         try:
             return await self.service.shop.run_batch(batch, within_s=WITHIN_S) if batch else []
         except ReplogError as error:
             raise failed(error) from None
 
     async def do(self, command: SingleCommand) -> None:
-        """Raises ``Problem`` for a refusal too."""
+        """Run a command. Raises ``Problem`` if it is refused or the cluster fails."""
         result = await self.run(command)
         if isinstance(result, Refusal):
             raise refused(result)
@@ -176,7 +174,7 @@ class View:
     # --- the cart: a customer's is in the log, a guest's in a cookie ---
 
     def guest_cart(self) -> list[Wanted]:
-        """What a cookie can be trusted with: each line is checked."""
+        """Parse the guest's cart from its cookie. The cookie is untrusted, so invalid lines are dropped."""
         raw = self.cookies.get(GUEST_CART, self.request.cookies.get(GUEST_CART, ""))
         found = {}
         for line in raw.split("/")[:LINES_MAX]:
@@ -186,7 +184,7 @@ class View:
         return [Wanted(sku, quantity) for sku, quantity in found.items() if quantity]
 
     def keep_guest_cart(self, lines: list[Wanted]) -> None:
-        """Raises ``Problem`` for what is no sku, and for more than a browser keeps: it would drop the whole change."""
+        """Store the guest's cart in a cookie. Raises ``Problem`` for an invalid SKU or if the cart is too large."""
         for line in lines:
             if not is_identifier(line.sku):
                 raise refused(UnknownSku(short(line.sku)))
@@ -202,11 +200,11 @@ class View:
             return await self.ask(queries.CartQuery(self.visitor.customer), answers.CartAnswer)
         lines = self.guest_cart()
         if not lines:
-            return NOTHING_IN_IT
+            return EMPTY_CART
         return await self.ask(queries.CartQuery("", lines), answers.CartAnswer, consistency="stale")
 
     async def products(self, skus: set[str]) -> dict[str, answers.ProductAnswer]:
-        """Many at once, as a cart of them has them: an order may have a hundred, and a desk's page fifty orders."""
+        """Fetch products by SKU in bulk with cart queries, since a page can show 50 orders of 100 lines each."""
         found: dict[str, answers.ProductAnswer] = {}
         wanted = [Wanted(sku, 1) for sku in sorted(skus)]
         for start in range(0, len(wanted), LINES_MAX):
@@ -214,10 +212,10 @@ class View:
             found.update((line.product.sku, line.product) for line in cart.lines)
         return found
 
-    # --- answers ---
+    # --- responses ---
 
     async def page(self, template: str, status: int = 200, **context: Any) -> Response:
-        """A page with what every page shows."""
+        """Render a template with the context that all pages share: user, path, form and cart."""
         if "cart" not in context:
             context["cart"] = await self.cart()
         text = ENVIRONMENT.get_template(template).render(
@@ -226,29 +224,29 @@ class View:
         return HTMLResponse(text, status)
 
     def go(self, path: str) -> Response:
-        """After a form: a page of its own, so that a reload sends nothing again."""
+        """Redirect with 303 after a form submission, so that a reload does not submit the form again."""
         return RedirectResponse(path, 303)
 
 
 class SignInFirst(Exception):
-    """The page is for customers."""
+    """Raised to redirect a guest to the login page."""
 
 
 Act = Callable[[View], Awaitable[Response]]
 
 
-def page_endpoint(act: Act, service: Service, who: Who, *, is_https: bool) -> Callable[[Request], Awaitable[Response]]:
-    """``act`` with everything around it: who asks, what came, what may go wrong."""
+def page_endpoint(act: Act, service: Service, who: Role, *, is_https: bool) -> Callable[[Request], Awaitable[Response]]:
+    """Wrap the page handler ``act`` with authentication, CSRF checks, form parsing and error handling."""
 
     async def endpoint(request: Request) -> Response:
         view = View(service, request, None, {})
         try:
             cookie = request.cookies.get(SESSION)
-            view.token = await service.visitors.who(cookie) if cookie else None
+            view.token = await service.authenticator.who(cookie) if cookie else None
             if request.method == "POST":
                 check_origin(request)
                 view.form = await read_form(request)
-            if who is Who.MERCHANT and not (view.visitor and view.visitor.is_merchant):
+            if who is Role.MERCHANT and not (view.visitor and view.visitor.is_merchant):
                 if view.visitor is None:
                     raise SignInFirst
                 raise Problem(403, "MerchantsOnly", "This page is for the merchant.")
@@ -256,15 +254,15 @@ def page_endpoint(act: Act, service: Service, who: Who, *, is_https: bool) -> Ca
         except SignInFirst:
             where = request.url.path if request.method == "GET" else "/cart"
             response = view.go(f"/sign-in?next={quote(where)}")
-        except TOLD as error:
+        except HANDLED_ERRORS as error:
             response = error_page(problem_of(error), request, view.visitor, view.form)
-        return dressed(response, view, is_https=is_https)
+        return add_cookies_and_headers(response, view, is_https=is_https)
 
     return endpoint
 
 
 def check_origin(request: Request) -> None:
-    """Raises ``Problem`` 403 for a form that another site sent."""
+    """Raise ``Problem`` 403 if the form was submitted from another site (CSRF)."""
     site = request.headers.get("sec-fetch-site")
     origin = request.headers.get("origin")
     is_ours = (
@@ -275,7 +273,7 @@ def check_origin(request: Request) -> None:
 
 
 async def read_form(request: Request) -> dict[str, str]:
-    """Raises ``Problem`` if it is too large, not whole, or no form."""
+    """Read a URL-encoded form. Raises ``Problem`` if it is too large, truncated or has another content type."""
     kind = request.headers.get("content-type", FORM).partition(";")[0].strip().lower()
     if kind != FORM:
         raise Problem(415, "NotAForm", f"Send this form as {FORM}; nothing was done.")
@@ -285,12 +283,13 @@ async def read_form(request: Request) -> dict[str, str]:
 
 
 def error_page(
-    problem: Problem, request: Request, visitor: Visitor | None = None, form: Mapping[str, str] = NO_FORM
+    problem: Problem, request: Request, visitor: User | None = None, form: Mapping[str, str] = NO_FORM
 ) -> Response:
-    """What happened, what became of the money, and what to do.
+    """Render an error page that explains the failure, its effect on any payment, and what to do next.
 
-    A page that failed for the moment loads itself again. A form that did stands here as it was sent, with its ids: made
-    anew it would be another one, and happen twice. What is secret is written on no page, and typed again.
+    After a temporary failure, a GET page reloads itself. A failed form is embedded with its original IDs, so that a
+    retry
+    is not applied twice. Forms with a password or card number are never embedded; the user enters them again.
     """
     template = ENVIRONMENT.get_template("problem.html")
     is_retried = problem.status == 503 and request.method == "GET"
@@ -306,10 +305,10 @@ def error_page(
     return HTMLResponse(text, problem.status, headers | SAFETY | {"cache-control": "no-store"})
 
 
-def dressed(response: Response, view: View, *, is_https: bool) -> Response:
-    """Cookies and the headers of every page."""
+def add_cookies_and_headers(response: Response, view: View, *, is_https: bool) -> Response:
+    """Add cookies, security headers and cache headers to a page response, renewing the session if it is due."""
     if view.token is not None and SESSION not in view.cookies:
-        renewed = view.service.visitors.renewed(view.token)
+        renewed = view.service.authenticator.renewed(view.token)
         if renewed is not None:
             view.cookies[SESSION] = renewed
     for name, value in view.cookies.items():

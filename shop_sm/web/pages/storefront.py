@@ -1,7 +1,7 @@
-"""The pages of customers: browse, cart, sign in, check out, pay, and what became of an order.
+"""The customer's pages: catalogue, cart, login, checkout, payment and order status.
 
-Every form says what is to be, not what is to change, or carries an id that was made with the page. So a double click, a
-reload, the back button and a second tab never buy twice.
+Every form either sets absolute values or carries an ID generated with the page. A double click, a reload, the back
+button or a second tab therefore never orders twice.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ from .rendering import SESSION, View
 
 PRODUCTS_A_PAGE = 24
 EMPTY_PAGES_MAX = 50
-"""Pages of nothing but withdrawn products that are passed over for one request."""
+"""How many pages that contain only withdrawn products one catalogue request may skip."""
 ORDERS_A_PAGE = 20
 PLACED_BEFORE = "before"
-"""In the address of an order's page: whoever came there wanted something else under its number."""
+"""The query parameter that makes the order page warn that this order was already placed with different content."""
 CART_DIFFERS = "Your cart has changed since you looked, so nothing was ordered. What you have ordered is in My orders."
 LIVE = {Status.PLACED, Status.PAID, Status.SHIPPED, Status.REFUND_DUE}
-"""An order that may still change: its page looks again by itself."""
+"""The statuses in which an order can still change, so its page refreshes automatically."""
 
 Variants = list[answers.ProductAnswer]
 
 
 async def catalogue(view: View) -> Response:
-    """The shelves, as the nearest replica knows them."""
+    """Render a page of the catalogue, using stale reads from the nearest replica."""
     after = begin = view.request.query_params.get("after", "")
     shown: list[Variants] = []
     for _ in range(EMPTY_PAGES_MAX):
@@ -63,17 +63,15 @@ async def catalogue(view: View) -> Response:
         after = page.next_after
         if shown or not after:
             break
-    products = [joined(variants) for variants in shown]
+    products = [merge_variants(variants) for variants in shown]
     return await view.page("catalogue.html", products=products, next_after=quote(after), is_first=not begin)
 
 
 async def whole_families(view: View, products: Variants, begin: str, end: str) -> list[Variants]:
-    """Variants stand together, all of them on the page where the first one is.
+    """Group products into families of variants. A family appears in full on the page that has its first variant.
 
-    Parameters
-    ----------
-    begin, end: the skus behind which the page begins and ends. A family goes on there only if they begin with its name,
-        since ``~`` comes behind every other character of a sku.
+    ``begin`` and ``end`` are the SKUs after which this page and the next one start. A family can cross such a boundary
+    only if that SKU starts with the family's name, because ``~`` sorts after every other SKU character.
     """
     families: dict[str, Variants] = {}
     for product in products:
@@ -87,10 +85,10 @@ async def whole_families(view: View, products: Variants, begin: str, end: str) -
     return list(families.values())
 
 
-def joined(variants: Variants) -> tuple[answers.ProductAnswer, bool]:
-    """Variants (``mug~blue``, "Mug, blue") stand on the shelf as one thing, with the stock of all and the lowest price.
+def merge_variants(variants: Variants) -> tuple[answers.ProductAnswer, bool]:
+    """Merge variants (``mug~blue``, "Mug, blue") into one catalogue entry with their total stock and lowest price.
 
-    With it is said whether there are dearer ones.
+    Also return whether some variants cost more.
     """
     if len(variants) == 1:
         return variants[0], False
@@ -102,7 +100,7 @@ def joined(variants: Variants) -> tuple[answers.ProductAnswer, bool]:
 
 
 async def product(view: View) -> Response:
-    """A product and its variants."""
+    """Render the page of a product and its variants."""
     sku = view.parameter("sku")
     found = await view.ask(queries.ProductQuery(sku), answers.ProductAnswer, consistency="stale")
     shown = await variants_of(view, sku.partition("~")[0])
@@ -112,7 +110,7 @@ async def product(view: View) -> Response:
 
 
 async def variants_of(view: View, family: str) -> Variants:
-    """``mug`` itself, if it is sold, and every ``mug~blue``; nothing if there is no such variant."""
+    """Return a family's products on sale (``mug``, ``mug~blue``, ...), or an empty list if it has no variants."""
     page = await view.ask(queries.ProductsQuery(f"{family}~", "", PAGE_MAX), answers.ProductsPage, consistency="stale")
     if not page.products:
         return []
@@ -122,17 +120,17 @@ async def variants_of(view: View, family: str) -> Variants:
 
 
 async def show_cart(view: View) -> Response:
-    left = await bring_along(view, view.customer) if view.visitor else []
+    left = await merge_guest_cart(view, view.customer) if view.visitor else []
     names = ", ".join(one.name for one in (await view.products({line.sku for line in left})).values())
     return await view.page(
         "cart.html", trouble=f"Your cart is full. This waits until there is room in it: {names}." if left else ""
     )
 
 
-async def bring_along(view: View, customer: str) -> list[Wanted]:
-    """Puts what a guest had chosen into a customer's cart; what finds no room stays in the cookie, and is returned.
+async def merge_guest_cart(view: View, customer: str) -> list[Wanted]:
+    """Merge the guest cart into a customer's cart. Lines that do not fit stay in the cookie and are returned.
 
-    Of what lies in both carts the larger number stays: a sum would grow with each log-in on another device.
+    For a product in both carts the larger quantity wins, because a sum would grow with each login on another device.
     """
     chosen = view.guest_cart()
     if not chosen:
@@ -147,7 +145,7 @@ async def bring_along(view: View, customer: str) -> list[Wanted]:
 
 
 async def change_cart(view: View) -> Response:
-    """Takes every ``quantity:SKU`` of the form; that of the cart's page only while the cart is as it showed it."""
+    """Apply the form's ``quantity:SKU`` fields. If the form has a revision, the cart must still be at it."""
     wanted = {}
     for name, value in view.form.items():
         kind, _, sku = name.partition(":")
@@ -157,7 +155,7 @@ async def change_cart(view: View) -> Response:
     if gone:
         wanted[gone] = 0
     seen = parse_seen(view.form, "revision")
-    if view.visitor is not None or seen > 0:  # a customer's cart is no guest's, though she has logged out since
+    if view.visitor is not None or seen > 0:  # a form from a customer's cart needs a login, even after a logout
         result = await view.run(FillCart(view.customer, [Wanted(*line) for line in wanted.items()], seen))
         if isinstance(result, CartDiffers):  # it may have been ordered in another tab
             return await view.page("cart.html", 409, trouble=CART_DIFFERS)
@@ -169,7 +167,7 @@ async def change_cart(view: View) -> Response:
     return view.go("/checkout" if "checkout" in view.form else "/cart")
 
 
-# --- who is it ---
+# --- login ---
 
 
 async def sign_in(view: View) -> Response:
@@ -177,31 +175,31 @@ async def sign_in(view: View) -> Response:
 
 
 async def do_sign_in(view: View) -> Response:
-    """Logs in, or makes an account; what a guest had in the cart comes along."""
+    """Log in or create an account, and merge the guest cart into the customer's cart."""
     name, password = view.form.get("name", ""), view.form.get("password", "")
     where = next_path(view.form.get("next", ""))
-    visitors = view.service.visitors
+    authenticator = view.service.authenticator
     try:
-        enter = visitors.sign_up if "new" in view.form else visitors.log_in
+        enter = authenticator.sign_up if "new" in view.form else authenticator.log_in
         visitor = await enter(name, password, network_of(view.request.client))
     except Problem as problem:
         if problem.status >= 500:
             raise
         return await view.page("sign_in.html", problem.status, next=where, trouble=problem.detail)
-    left = await bring_along(view, visitor.customer)
-    view.cookies[SESSION] = visitors.token_for(visitor)
+    left = await merge_guest_cart(view, visitor.customer)
+    view.cookies[SESSION] = authenticator.token_for(visitor)
     return view.go("/cart" if left else where)
 
 
 def next_path(text: str) -> str:
-    """A page of ours and no other: ``//example.com`` is another host."""
+    """Return ``text`` if it is a local path, or else ``/``. This blocks open redirects like ``//example.com``."""
     return text if text.startswith("/") and text[1:2] not in ("/", "\\") and text.isprintable() else "/"
 
 
 async def sign_out(view: View) -> Response:
-    """``everywhere`` ends the sessions on other devices too."""
+    """Log out. With the form field ``everywhere``, also end the sessions on other devices."""
     if view.visitor is not None and "everywhere" in view.form:
-        await view.service.visitors.end_sessions(view.visitor)
+        await view.service.authenticator.end_sessions(view.visitor)
     view.cookies[SESSION] = ""
     return view.go("/")
 
@@ -210,13 +208,13 @@ async def sign_out(view: View) -> Response:
 
 
 async def check_out(view: View) -> Response:
-    """The last look before an order, whose id follows from the cart: sent twice, or by two tabs, it is one order."""
+    """Render the checkout page. The order ID is derived from the cart, so submitting twice creates one order."""
     assert view.customer
     return await check_out_page(view)
 
 
 async def check_out_page(view: View, status: int = 200, trouble: str = "") -> Response:
-    """What can't be one order, the cart's page tells about: nothing at all, or things of several currencies."""
+    """Render the checkout form, or redirect to the cart if it is empty or mixes currencies."""
     cart = await view.cart()
     if not cart.currency:
         return view.go("/cart")
@@ -226,16 +224,17 @@ async def check_out_page(view: View, status: int = 200, trouble: str = "") -> Re
 
 
 def order_of_cart(view: View, revision: int) -> str:
-    return order_id(view.service.visitors.mark(f"cart {view.customer} {revision}"))
+    return order_id(view.service.authenticator.mark(f"cart {view.customer} {revision}"))
 
 
 async def place_order(view: View) -> Response:
-    """Places what the page showed, at the price it showed, and goes on to the payment."""
+    """Place the order shown on the checkout page at the displayed price, and redirect to payment."""
     order, ship_to = view.form.get("order", ""), view.form.get("ship_to", "").strip()
     lines = [Wanted(sku, parse_quantity(number)) for sku, _, number in parts(view.form.get("lines", ""))]
     revisions = [parse_hidden(one) for one in view.form["revisions"].split("/")] if "revisions" in view.form else []
     total, revision = (parse_hidden(view.form.get(name, "")) for name in ("total", "cart"))
-    if order.partition("-")[2] != order_of_cart(view, revision).partition("-")[2]:  # the page may be of yesterday
+    # ignore the date prefix: the page may be from yesterday
+    if order.partition("-")[2] != order_of_cart(view, revision).partition("-")[2]:
         raise Problem(422, "InvalidField", "The form is not complete; load its page again.")
     if not ship_to or len(ship_to.encode()) > SHIP_TO_BYTES_MAX:
         trouble = "This address is too long for a parcel; write it shorter." if ship_to else "Write where we send it."
@@ -267,14 +266,14 @@ async def place_order(view: View) -> Response:
     if isinstance(result, CartDiffers):
         return await view.page("cart.html", 409, trouble=CART_DIFFERS)
     if isinstance(result, OrderDiffers):
-        return view.go(f"/orders/{quote(order)}?{PLACED_BEFORE}=yes")  # the back button: the first one stands
+        return view.go(f"/orders/{quote(order)}?{PLACED_BEFORE}=yes")  # resubmitted with changes: the first order stays
     if isinstance(result, Refusal):
         raise refused(result)
     return view.go(f"/orders/{quote(order)}")
 
 
 async def refused_cart(view: View, why: OutOfStock | ProductWithdrawn | MixedCurrencies) -> Response:
-    """The cart's page, where it can be mended."""
+    """Render the cart page with the reason why checkout was refused, so that the customer can fix the cart."""
     cart = await view.cart()
     name = next((line.product.name for line in cart.lines if line.product.sku == why.sku), why.sku)
     match why:
@@ -292,7 +291,7 @@ def parts(text: str) -> list[tuple[str, str, str]]:
 
 
 async def own_order(view: View) -> answers.OrderAnswer:
-    """Another customer's order is as unknown as one that is not there."""
+    """Return the order named in the path. Another customer's order is reported as not found, except to a merchant."""
     customer = view.customer
     order = await view.ask(queries.OrderQuery(view.parameter("order")), answers.OrderAnswer)
     if order.customer != customer and not (view.visitor and view.visitor.is_merchant):
@@ -301,7 +300,7 @@ async def own_order(view: View) -> answers.OrderAnswer:
 
 
 async def show_order(view: View, status: int = 200, trouble: str = "", attempt: str = FIRST_ATTEMPT) -> Response:
-    """``attempt`` is that of the next payment: another one only where the last one is over."""
+    """Render an order's page. ``attempt`` identifies the next payment; it changes only after a definite failure."""
     order = await own_order(view)
     if PLACED_BEFORE in view.request.query_params:
         trouble = (
@@ -321,7 +320,7 @@ async def show_order(view: View, status: int = 200, trouble: str = "", attempt: 
 
 
 async def pay_order(view: View) -> Response:
-    """Each failure says what happened to the money, and leads to the order: the page before may be of a cart."""
+    """Pay an order by card. Every error says whether the card was charged and leads back to the order's page."""
     order = await own_order(view)
     where = f"/orders/{quote(order.order)}"
     attempt = view.form.get("attempt", "")

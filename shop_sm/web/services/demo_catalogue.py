@@ -1,4 +1,4 @@
-"""The demonstration's shelves: a tea shop with its clay, filled once."""
+"""The demo catalogue: tea and pottery."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from shop_sm.answers import NotFound, Totals
 from shop_sm.commands import AdjustStock, PutProduct, SetTerms
 from shop_sm.queries import ProductQuery, TotalsQuery
 
-from .retrying_client import PatientShop
+from .retrying_client import RetryingShop
 
 SOLD_IN = "EUR"
 GOODS = (
@@ -26,11 +26,11 @@ GOODS = (
     ("whisk", "Bamboo whisk, eighty tines", 1900, 26, "whisk-c2a25e"),
     ("white", "White tea, silver needles, 50\u00a0g", 2190, 0, "bag-9aa39a"),
 )
-"""Sku, name, price in cents, pieces, picture."""
+"""The demo products, as (SKU, name, price in cents, initial stock, picture)."""
 
 
-async def fill_shelves(shop: PatientShop, within_s: float = 30.0) -> None:
-    """Puts the goods there; what is there already stays as the merchant has made it since."""
+async def load_demo_catalogue(shop: RetryingShop, within_s: float = 30.0) -> None:
+    """Create the demo products and their initial stock. Existing products keep any changes by the merchant."""
     totals = await shop.ask(TotalsQuery(), within_s=within_s)
     if isinstance(totals, Totals) and totals.product_count == 0:
         await shop.run(SetTerms(SOLD_IN, 190_000, 490, 5_000), within_s=within_s)

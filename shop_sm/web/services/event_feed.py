@@ -1,8 +1,8 @@
-"""Follows the shop's events: settles the money of what was paid or cancelled, and wakes whoever listens.
+"""Follow the shop's change feed to settle payments (capture, release, refund) and to wake event stream listeners.
 
-Every web process does so, from where the log says that all is settled. That is harmless: a provider takes each
-reference once, and so does the shop. So a web process that dies between a payment and its capture costs nobody
-anything.
+Every web process follows the feed, starting from the settled position in the replicated state. Duplicate work is
+harmless, because the payment provider and the shop apply each reference once. If a web process dies between a payment
+and its capture, another one completes the capture.
 """
 
 from __future__ import annotations
@@ -23,31 +23,31 @@ from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
 from shop_sm.results import OrdersExpired
 
 from .payments import PaymentProvider, is_of_provider, unused_references
-from .retrying_client import WITHIN_S, PatientShop
+from .retrying_client import WITHIN_S, RetryingShop
 
 LOGGER = logging.getLogger(__name__)
 FEED_INTERVAL_S = 0.25
-AGAIN_INTERVAL_S = 2.0
+RETRY_INTERVAL_S = 2.0
 EXPIRE_INTERVAL_S = 20.0
 MONEY = "money"
-"""Under this name the log remembers how far the money is settled."""
+"""The reader name under which the shop stores how far payments have been settled."""
 MARKED_EACH = 200
-"""Events after which that is written down; so many at most are settled again by who starts."""
+"""The settled position is saved after this many events, which bounds the work repeated after a restart."""
 THE_REST = "~rest"
-"""No part that was cancelled has this name: theirs begin with a letter or a digit."""
+"""The refund reference for the remainder of an order. It cannot clash: other references never start with ``~``."""
 SETTLED_AT_ONCE = 16
-NEWS_WITHIN_S = 3.0
-"""What takes longer with a provider is cut off, and done again beside the news: each step may be repeated."""
-AGAIN_WITHIN_S = 60.0
-"""The same for what is tried again. A call that never returns would else be the last one that is."""
+FIRST_TRY_WITHIN_S = 3.0
+"""The timeout of the first attempt to settle an order. Slower orders are retried in the background."""
+RETRY_WITHIN_S = 60.0
+"""The timeout of a settlement retry. Without it, one hung provider call would stop all further retries."""
 PAGE = 500
 SETTLED = {"order.paid", "order.refund_due", "order.reduced", "order.cancelled", "order.expired"}
 
 
-async def expire_forever(shop: PatientShop) -> None:
-    """Gives back what nobody paid for, until it is cancelled.
+async def expire_forever(shop: RetryingShop) -> None:
+    """Expire overdue orders periodically, until cancelled.
 
-    Log time moves only with commands: while nobody sends one, a thing that was put aside would be sold out for ever.
+    Log time advances only with commands, so in an idle shop an unpaid order would otherwise reserve its stock forever.
     """
     while True:
         is_more = False
@@ -60,44 +60,44 @@ async def expire_forever(shop: PatientShop) -> None:
 
 
 class Feed:
-    """The events as this process knows them."""
+    """Follows the shop's change feed in one web process, settles payments and streams events to listeners."""
 
-    def __init__(self, shop: PatientShop, provider: PaymentProvider) -> None:
+    def __init__(self, shop: RetryingShop, provider: PaymentProvider) -> None:
         self._shop = shop
         self._provider = provider
         self._news = anyio.Event()
         self._unsettled: dict[str, int] = {}
-        """Orders whose money is to be tried again, each with the number of its first event that is not settled."""
-        self._again: dict[str, int] = {}
-        """Those that are being tried again."""
+        """The orders whose settlement must be retried, each with the number of its first unsettled event."""
+        self._retrying: dict[str, int] = {}
+        """The orders whose settlement is being retried right now."""
         self._marked = 0
         self.last = 0
 
     async def follow(self) -> None:
-        """Runs until it is cancelled."""
+        """Process new events and retry failed settlements until cancelled."""
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._try_again_forever)
+            tasks.start_soon(self._retry_forever)
             while True:
                 try:
                     await self._begin()
                     while True:
-                        if await self._go_on() < PAGE:
+                        if await self._process_next_page() < PAGE:
                             await anyio.sleep(FEED_INTERVAL_S)
                 except ReplogError:
                     await anyio.sleep(FEED_INTERVAL_S)
 
-    async def _try_again_forever(self) -> None:
-        """Beside the news: a bank that does not answer for some orders may well do so for the next one."""
+    async def _retry_forever(self) -> None:
+        """Retry failed settlements in a separate task, so that orders that keep failing do not delay new ones."""
         while True:
-            await anyio.sleep(AGAIN_INTERVAL_S)
-            self._again, self._unsettled = self._unsettled | self._again, {}
-            await self._settle_some(self._again, AGAIN_WITHIN_S)
-            self._again = {}
+            await anyio.sleep(RETRY_INTERVAL_S)
+            self._retrying, self._unsettled = self._unsettled | self._retrying, {}
+            await self._settle_some(self._retrying, RETRY_WITHIN_S)
+            self._retrying = {}
 
     async def _begin(self) -> None:
-        """Behind the last event of which some process knows that the money of all before is settled.
+        """Enable the change feed and resume after the last event that any process has marked as settled.
 
-        If the oldest one that is kept comes next, others may have been forgotten between: then from the very first.
+        If the next event is the oldest retained one, earlier events may have been deleted, so restart from position 0.
         """
         await self._shop.run(OpenFeed(), within_s=WITHIN_S)
         page = await self._shop.ask(EventsQuery(0, 1, MONEY), within_s=WITHIN_S)
@@ -105,44 +105,44 @@ class Feed:
         begin = page.events[0].number if page.events else page.next_event
         self.last = self._marked = 0 if begin == page.first else begin - 1
 
-    async def _go_on(self) -> int:
-        """The next events; answers how many. An order that can't be settled is due again, and holds up no other."""
+    async def _process_next_page(self) -> int:
+        """Process the next page of events and return their count. Failed settlements are queued for retry."""
         page = await self.page(self.last)
-        if page.next_event <= self.last:  # a replica that is behind, or a shop that was begun anew and counts again
+        if page.next_event <= self.last:  # the replica lags, or a recreated shop restarted its numbering
             await self._begin()
             return 0
         events = page.events
-        if events and events[0].number > self.last + 1:  # the shop has forgotten what was between
+        if events and events[0].number > self.last + 1:  # the events in between are no longer retained
             await self._settle_all()
         orders = {event.subject: event.number for event in reversed(events) if event.kind in SETTLED}
-        await self._settle_some(orders, NEWS_WITHIN_S)
+        await self._settle_some(orders, FIRST_TRY_WITHIN_S)
         if events:
             self._news.set()
             self._news = anyio.Event()
             self.last = events[-1].number
-        settled = min([*self._unsettled.values(), *self._again.values()], default=self.last + 1) - 1
+        settled = min([*self._unsettled.values(), *self._retrying.values()], default=self.last + 1) - 1
         if settled >= self._marked + MARKED_EACH or (not events and settled > self._marked):
             await self._shop.run(MarkRead(MONEY, settled), within_s=WITHIN_S)
             self._marked = settled
         return len(events)
 
     async def _settle_all(self) -> None:
-        """Where events are missing, the orders themselves say what is to be taken and to go back.
+        """Settle every order that may need a capture or refund. This is the fallback when events have been missed.
 
-        What was only set aside for the others, a bank lets go by itself after some days.
+        Authorisations for other orders are not released here; the bank drops them after a few days.
         """
         for status in MAY_OWE:
             cursor = b""
             while True:
                 page = await self._shop.ask(StatusOrdersQuery(status, cursor, PAGE), within_s=WITHIN_S)
                 assert isinstance(page, OrdersPage), page
-                await self._settle_some({order.order: self.last + 1 for order in page.orders}, NEWS_WITHIN_S)
+                await self._settle_some({order.order: self.last + 1 for order in page.orders}, FIRST_TRY_WITHIN_S)
                 cursor = page.next_cursor
                 if not cursor:
                     break
 
     async def _settle_some(self, orders: dict[str, int], within_s: float) -> None:
-        """Each with the number of its first event that is not settled, and so much time."""
+        """Settle orders concurrently, each with a timeout. ``orders`` maps each ID to its first unsettled event."""
         at_once = anyio.Semaphore(SETTLED_AT_ONCE)
 
         async def settle(name: str, number: int) -> None:
@@ -157,19 +157,19 @@ class Feed:
         try:
             with anyio.fail_after(within_s):
                 await self._settle(name)
-        except Exception as error:  # a provider's own errors too: one refused payment ends no shop
-            if name not in self._unsettled and name not in self._again and not isinstance(error, ReplogError):
-                LOGGER.warning("the money of order %s is not settled, and is tried again: %r", name, error)
+        except Exception as error:  # includes provider errors: one failed payment must not stop the feed
+            if name not in self._unsettled and name not in self._retrying and not isinstance(error, ReplogError):
+                LOGGER.warning("the payment of order %s is not settled and will be retried: %r", name, error)
             self._unsettled.setdefault(name, number)
 
     async def page(self, after: int, limit: int = PAGE) -> EventsPage:
-        """Events behind ``after``, from the nearest replica."""
+        """Return a page of the events after ``after``, using a stale read from the nearest replica."""
         page = await self._shop.ask(EventsQuery(after, limit), within_s=WITHIN_S, consistency="stale")
         assert isinstance(page, EventsPage), page
         return page
 
     async def events(self, after: int) -> AsyncGenerator[EventAnswer | None, None]:
-        """All events behind ``after``, and on; None when nothing has happened for a while."""
+        """Yield the events after ``after`` indefinitely. Yield None after 15 idle seconds, for keep-alives."""
         while True:
             news = self._news
             events = (await self.page(after)).events
@@ -183,12 +183,11 @@ class Feed:
                     yield None
 
     async def _settle(self, name: str) -> None:
-        """Takes the money of an order that is paid, gives back what is owed, lets go what paid for nothing.
+        """Capture an order's payment, issue any refunds due, and release unused authorisations. Each step is
+        idempotent.
 
-        Each step may be repeated.
-
-        What was not paid through the provider, whoever took it gives back and says so (``RefundOrder``); but a card may
-        have been tried before, and what was set aside on it is let go.
+        If the order was not paid through the provider, the merchant refunds it and records that with ``RefundOrder``.
+        Authorisations from earlier card attempts are still released.
         """
         order = await self._shop.ask(OrderQuery(name), within_s=WITHIN_S)
         if not isinstance(order, OrderAnswer) or order.status is Status.PLACED:
@@ -202,13 +201,13 @@ class Feed:
         is_whole = order.status is Status.REFUND_DUE and not parts
         if order.paid_minor and (owed or not (is_whole or order.status is Status.REFUNDED)):
             await self._provider.capture(order.payment)
-        for part in owed:  # before the rest: a part that went back with it would go back twice
+        for part in owed:  # refund parts first; releasing the whole payment first would refund them twice
             if part.value_minor:
                 await self._provider.refund(order.payment, part.reference, part.value_minor)
             await self._shop.run(RefundLines(name, part.reference), within_s=WITHIN_S)
         if order.status is Status.REFUND_DUE:
             if order.total_minor and is_whole:
                 await self._provider.release(order.payment)
-            elif order.total_minor:  # to the cent: of a part that the merchant gave back the provider knows nothing
+            elif order.total_minor:  # give the exact amount: the provider does not know about manual refunds
                 await self._provider.refund(order.payment, THE_REST, order.total_minor)
             await self._shop.run(RefundOrder(name), within_s=WITHIN_S)

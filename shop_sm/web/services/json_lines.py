@@ -1,7 +1,7 @@
-"""Files of JSON, a value a line, that grow at their end.
+"""Append-only JSON Lines files that several processes can share.
 
-A full disk or a power cut leaves half a line. Whoever writes next begins a new one: a value is never spoilt by what
-stands before it.
+A full disk or a power failure can leave a partial line. The next writer then starts a new line, so that the partial one
+does not corrupt its value.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ HELD_PAUSE_S = 0.01
 
 @asynccontextmanager
 async def open_lines(path: Path) -> AsyncIterator[BinaryIO]:
-    """For ``append_line``, one at a time: nobody else writes between a look into the file and a new line.
+    """Open a file for ``append_line`` with an exclusive ``flock``, so that a read and an append are atomic.
 
-    Another process may hold it for long (``flock``), and whoever waits for that holds up nothing else of this one.
+    Another process may hold the lock for a long time, so it is polled without blocking the event loop.
     """
     with path.open("a+b") as file:
-        while not _is_locked(file):  # noqa: ASYNC110 - another process lets go of it
+        while not _is_locked(file):  # noqa: ASYNC110 - another process releases the lock
             await anyio.sleep(HELD_PAUSE_S)
         yield file
 
@@ -40,7 +40,7 @@ def _is_locked(file: BinaryIO) -> bool:
 
 
 def append_line(file: BinaryIO, value: object) -> None:
-    """``file`` is from ``open_lines``."""
+    """Append ``value`` as one line of JSON to a file opened with ``open_lines``."""
     line = json.dumps(value).encode() + b"\n"
     if file.seek(0, os.SEEK_END):
         file.seek(-1, os.SEEK_END)

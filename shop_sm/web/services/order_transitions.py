@@ -1,6 +1,7 @@
-"""Steps of an order as requests ask for them: one that was taken already is done, not refused.
+"""Make order status transitions idempotent for web requests.
 
-An answer that was lost is asked for again, here or by whoever clicked, and then the order stands where it was to go.
+If a response is lost, the web process or the user retries. The shop refuses the retry because the order already has
+the target status, and this module treats that refusal as success.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ REACHED: dict[type[Step], tuple[Status, ...]] = {
 
 
 def refusal_of(step: Step, result: SingleResult) -> Refusal | None:
-    """Why the order is not where the step leads; None if it is."""
+    """Return the refusal in ``result``, or None if the order has reached the target status of ``step``."""
     if not isinstance(result, Refusal) or (
         isinstance(result, TransitionRefused) and result.status in REACHED[type(step)]
     ):

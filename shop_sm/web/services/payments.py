@@ -1,12 +1,13 @@
-"""Money: authorise it, pay the order, and only then capture it; what was refused is let go again.
+"""Card payments: authorise the amount, record the payment in the shop, then capture it, or release it if refused.
 
-A payment's reference follows from the order, the attempt that the page names and the amount, so a double click, a
-reload, a second tab or a second web process means the same payment, and one that came another way, by bank transfer
-say, is told from it. If a process dies between the order's payment and the capture, whoever follows the shop's events
-captures it: a provider takes each reference once.
+A payment's reference is derived from the order, the attempt and the amount. A double click, a reload, a second tab or
+a second web process therefore refers to the same payment, and other payments, such as bank transfers, are
+distinguishable. If a process dies before the capture, ``event_feed`` completes it. The provider applies each reference
+only once.
 
-What was let go is never taken, so no order may be paid by it. An order refuses an amount because a part was cancelled,
-and never costs so much again: with the amount in it, the reference that was refused is nobody's any more.
+A released authorisation can never be captured, so its reference must never pay an order. An order refuses an amount
+only
+after a partial cancellation and never costs that much again. Since the reference includes the amount, it is not reused.
 """
 
 from __future__ import annotations
@@ -31,49 +32,51 @@ from shop_sm.results import OrderAdvanced, RefundOwed, Refusal, SingleResult, Tr
 from shop_sm.web.problems import Problem
 
 from .json_lines import append_line, open_lines
-from .retrying_client import PatientShop
+from .retrying_client import RetryingShop
 
 LOGGER = logging.getLogger(__name__)
 TRIES = 4
 LEDGER_WITHIN_S = 2.5
-"""Another process may hold the test provider's ledger: then it is a bank that does not answer."""
+"""The timeout for locking the test provider's ledger. A timeout is treated like an unresponsive bank."""
 ATTEMPT_CHARS_MAX = 16
 FIRST_ATTEMPT = "1"
-"""Every page of an order names it until a card was declined: what was set aside for one that failed pays the next."""
+"""The attempt ID used until a card is declined, so that a retry reuses the first authorisation."""
 REFERENCE_END_CHARS_MAX = ATTEMPT_CHARS_MAX + 1 + len(f"{DAY_MINOR_MAX:x}")
 
 
 class PaymentProvider(Protocol):
-    """What is needed of whoever moves the money. Each call may be repeated with its reference, and happens once.
+    """The interface of a payment provider. Each call is idempotent per reference.
 
-    A reference that was let go is over: it sets nothing aside again, and there is nothing to take. There may have
-    been nothing under it before. One whose card was declined is not over: it may be tried again with another card.
-    A call may raise ``TimeoutError``, or whatever the bank's library does: it was done or not. None is made for
-    nothing: an order may cost nothing.
+    A released reference is final: it cannot be authorised or captured again. A reference may be released without having
+    been authorised. A reference whose card was declined may be retried with another card.
+
+    A call may raise ``TimeoutError`` or any provider-specific error, in which case its outcome is unknown. No call is
+    made
+    for an amount of 0.
     """
 
     async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
-        """Sets the money aside; answers why not, or nothing."""
+        """Authorise (hold) an amount on a card. Return the reason for a decline, or an empty string on success."""
 
     async def capture(self, reference: str) -> None:
-        """Takes what was set aside, unless it was let go."""
+        """Capture an authorised amount. Do nothing if the authorisation was released."""
 
     async def release(self, reference: str) -> None:
-        """Lets go what was set aside, or pays back what was taken and has not gone back in parts."""
+        """Release an authorisation, or refund whatever part of a captured amount has not been refunded yet."""
 
     async def refund(self, reference: str, part: str, amount_minor: int) -> None:
-        """Pays back a part of what was taken, once under its name; nothing if all of it went back."""
+        """Refund part of a captured amount, once per ``part``. Do nothing if it was already refunded in full."""
 
 
 class TestProvider:
-    """Takes no money. Some cards are declined, some time out first and answer late, as real ones do.
+    """A fake payment provider that charges nothing. Its test cards simulate declines and timeouts.
 
-    Parameters
-    ----------
-    ledger: every step is a line of JSON in this file, once. Web processes may share it, and know by it what the others
-        did.
+    Args:
+        ledger: A file that records each operation once, as a line of JSON. Web processes can share it to see each
+            other's operations.
 
-    Raises ``OSError`` if it can't be written.
+    Raises:
+        OSError: The ledger is not writable.
     """
 
     __test__ = False
@@ -85,7 +88,7 @@ class TestProvider:
 
     def __init__(self, ledger: Path | None = None) -> None:
         if ledger is not None:
-            ledger.open("a").close()  # or the first customer would find out
+            ledger.open("a").close()  # fail at startup, not at the first payment
         self._ledger = ledger
         self._read_bytes = 0
         self._done: set[tuple[str, str]] = set()
@@ -97,7 +100,7 @@ class TestProvider:
             return "This card number is not one of the test cards."
         if number.endswith("0002"):
             return "The card was declined. You have not been charged."
-        is_first = await self._note("authorised", reference, f"{amount_minor} {currency}")
+        is_first = await self._record_step("authorised", reference, f"{amount_minor} {currency}")
         if self._is_done("released", reference):
             return "This payment was given up, and you have not been charged. Begin a new one."
         if number.endswith("0119") and is_first:
@@ -105,37 +108,35 @@ class TestProvider:
         return ""
 
     async def capture(self, reference: str) -> None:
-        await self._note("captured", reference)
+        await self._record_step("captured", reference)
 
     async def release(self, reference: str) -> None:
-        await self._note("released", reference)
+        await self._record_step("released", reference)
 
     async def refund(self, reference: str, part: str, amount_minor: int) -> None:
-        await self._note("refunded", reference, str(amount_minor), part)
+        await self._record_step("refunded", reference, str(amount_minor), part)
 
     def _is_done(self, what: str, reference: str) -> bool:
-        """Here or by another process."""
+        """Return whether this process, or another that shares the ledger, has recorded the operation."""
         if self._ledger is not None:
             with self._ledger.open("rb") as file:
                 file.seek(self._read_bytes)
                 for line in file:
                     if line.endswith(b"\n"):  # another process may be in the middle of one
                         self._read_bytes += len(line)
-                        self._learn(line)
+                        self._load_step(line)
         return (what, reference) in self._done
 
-    def _learn(self, line: bytes) -> None:
-        """Of what was cut off by a full disk or a power cut, nobody was told that it is done: so it is done again."""
+    def _load_step(self, line: bytes) -> None:
+        """Load one ledger line. A truncated line was never acknowledged, so its operation counts as not done."""
         try:
             step = json.loads(line)
             self._done.add((step["what"], step["reference"]))
         except (ValueError, TypeError, KeyError):
-            LOGGER.warning(
-                "%s has a line that is no step of a payment, which counts as not done: %r", self._ledger, line
-            )
+            LOGGER.warning("%s has an invalid line; its payment step counts as not done: %r", self._ledger, line)
 
-    async def _note(self, what: str, reference: str, amount: str = "", part: str = "") -> bool:
-        """Whether it is the first time. Of a payment that was let go nothing is noted any more."""
+    async def _record_step(self, what: str, reference: str, amount: str = "", part: str = "") -> bool:
+        """Record an operation and return True, unless it is a repeat or the payment was released."""
         name = f"{reference} {part}".strip()
         with anyio.fail_after(LEDGER_WITHIN_S):
             async with nullcontext() if self._ledger is None else open_lines(self._ledger) as file:
@@ -148,9 +149,9 @@ class TestProvider:
 
 
 def reference_of(order: str, attempt: str, amount_minor: int) -> str:
-    """``ORDER~ATTEMPT-AMOUNT``, the amount in hexadecimal, which leaves more room.
+    """Return the payment reference ``ORDER~ATTEMPT-AMOUNT``, with the amount in hexadecimal to save space.
 
-    An id that is too long for that, or from the time of looser ones, is told by a digest.
+    An order ID that is too long, or that predates the current ID rules, is replaced by its digest.
     """
     end = f"{attempt}-{amount_minor:x}"
     is_short = len(order) + 1 + REFERENCE_END_CHARS_MAX <= IDENTIFIER_CHARS_MAX and is_identifier(order)
@@ -158,7 +159,7 @@ def reference_of(order: str, attempt: str, amount_minor: int) -> str:
 
 
 def next_attempt(order: OrderAnswer) -> str:
-    """For another card: a new one, or one of those that were tried when the order keeps no more."""
+    """Return an attempt ID for another card: a new one, or a used one if the order has reached its attempt limit."""
     if len(order.tried) < PAYMENTS_TRIED_MAX:
         return secrets.token_hex(4)
     end = f"-{order.total_minor:x}"
@@ -167,10 +168,11 @@ def next_attempt(order: OrderAnswer) -> str:
 
 
 def unused_references(order: OrderAnswer) -> set[str]:
-    """Under which money may have been set aside for an order that is paid or over, and did not pay it.
+    """Return the references that may hold an authorisation for a paid or closed order but did not pay it.
 
-    Of the first attempt nothing is kept with the order. It has one for each amount that the order cost before: a part
-    may have been cancelled between two clicks.
+    The order does not store its first attempt. That attempt has one possible reference for each total that the order
+    had
+    before payment, because a part may have been cancelled between two clicks.
     """
     amounts_minor = [order.paid_minor]
     for part in reversed(order.cancellations):
@@ -185,19 +187,17 @@ def digest_of(order: str) -> str:
 
 
 def is_of_provider(order: OrderAnswer) -> bool:
-    """Whether the provider took the money, and not the merchant by hand. Older references end with the attempt."""
+    """Return whether the order was paid through the payment provider. Older references have no amount suffix."""
     return order.payment.rpartition("~")[0] in (order.order, digest_of(order.order))
 
 
 async def pay(
-    shop: PatientShop, provider: PaymentProvider, order: OrderAnswer, card: str, attempt: str, within_s: float
+    shop: RetryingShop, provider: PaymentProvider, order: OrderAnswer, card: str, attempt: str, within_s: float
 ) -> SingleResult:
-    """Pays an order with a card. Raises ``Problem`` 402 if the card is not taken.
+    """Pay an order by card. Raises ``Problem`` 402 if the card is declined, or 503 if the provider does not respond.
 
-    Parameters
-    ----------
-    attempt: the same for each repetition; another one after a card was declined.
-    within_s: for the log; the provider has its own patience.
+    Keep ``attempt`` the same when retrying, and change it after a decline. ``within_s`` is the timeout of each shop
+    command; the provider has its own timeouts.
     """
     if order.payment:
         return OrderAdvanced(order.order, order.status, order.paid_ms)
@@ -205,7 +205,7 @@ async def pay(
         return TransitionRefused(order.order, order.status, Action.PAY)
     reference = reference_of(order.order, attempt, order.total_minor)
     is_free = order.total_minor == 0
-    if attempt != FIRST_ATTEMPT and not is_free:  # nobody could tell what it is called
+    if attempt != FIRST_ATTEMPT and not is_free:  # a random reference cannot be derived later, so store it
         tried = await shop.run(TryPayment(order.order, reference), within_s=within_s)
         if isinstance(tried, Refusal):
             return tried
@@ -218,8 +218,8 @@ async def pay(
             await (provider.release if isinstance(result, Refusal | RefundOwed) else provider.capture)(reference)
         if isinstance(result, RefundOwed):
             await shop.run(RefundOrder(order.order), within_s=within_s)
-    except Exception as error:  # the order stands; whoever follows the events settles what is left of it
-        LOGGER.warning("the money of order %s is not settled, and is tried again: %r", order.order, error)
+    except Exception as error:  # the result is already committed; the event feed finishes the settlement
+        LOGGER.warning("the payment of order %s is not settled and will be retried: %r", order.order, error)
     return result
 
 
@@ -227,8 +227,8 @@ async def authorised(provider: PaymentProvider, reference: str, order: OrderAnsw
     for _ in range(TRIES):
         try:
             return await provider.authorise(reference, order.total_minor, order.currency, card)
-        except Exception as error:  # a bank's library has errors of its own
-            LOGGER.warning("the bank did not say whether order %s can be paid: %r", order.order, error)
+        except Exception as error:  # provider libraries raise their own exception types
+            LOGGER.warning("the authorisation for order %s failed with an unknown outcome: %r", order.order, error)
     raise Problem(
         503, "ProviderSilent", "The bank does not answer. Try again: you will not be charged twice.", retry_after_s=5
     )

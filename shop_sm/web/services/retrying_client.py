@@ -1,6 +1,6 @@
-"""The shop as a request sees it: a replica or the leader may die meanwhile, and the request only takes longer.
+"""A shop client that retries, so that a replica or leader failure only delays a web request.
 
-Every command of the shop carries an id of its own, so whatever became of an attempt, the next one can't do it twice.
+Every shop command carries its own ID, so a retry never applies a command twice.
 """
 
 from __future__ import annotations
@@ -18,30 +18,29 @@ from shop_sm.results import BatchDone, Result, SingleResult, decode_result
 
 PAUSE_S = 0.05
 WITHIN_S = 10.0
-"""How long a request has, unless it says otherwise."""
+"""The default timeout of a web request."""
 
 
-class PatientShop:
-    """Commands and queries that are tried until their time is over.
+class RetryingShop:
+    """A shop client that retries commands and queries until their timeout.
 
-    Parameters
-    ----------
-    log: an open client of the log; it stays the caller's.
+    Args:
+        log: An open replog client. The caller remains responsible for closing it.
     """
 
     def __init__(self, log: LogClient) -> None:
         self._log = log
 
     async def run(self, command: commands.SingleCommand | commands.Once, *, within_s: float) -> SingleResult:
-        """Raises ``Unavailable`` if it was surely not done, ``OutcomeUnknown`` if it may have been."""
+        """Run a command. Raises ``Unavailable`` if it was not applied, or ``OutcomeUnknown`` if it may have been."""
         result = await self._run(command, within_s)
         assert not isinstance(result, BatchDone), "this is no batch"
         return result
 
     async def run_batch(self, batch: Sequence[commands.SingleCommand], *, within_s: float) -> list[SingleResult]:
-        """All in one place of the log, so that none is left half done; raises as ``run``.
+        """Run commands in one log entry, so that a failure cannot apply only some. Raises the same errors as ``run``.
 
-        One result each; of a batch of a size that is not taken one refusal.
+        Returns one result per command, or a single refusal if the batch is empty or too large.
         """
         result = await self._run(commands.Batch(list(batch)), within_s)
         return result.results if isinstance(result, BatchDone) else [result]
@@ -60,13 +59,13 @@ class PatientShop:
                     raise
             except (Unavailable, Overloaded) as error:
                 if time.monotonic() + PAUSE_S >= deadline_s:
-                    if is_unknown:  # of an attempt before
+                    if is_unknown:  # an earlier attempt may have been applied
                         raise OutcomeUnknown(str(error)) from None
                     raise
             await anyio.sleep(PAUSE_S)
             left_s = max(deadline_s - time.monotonic(), 0.001)
 
     async def ask(self, query: queries.Query, *, within_s: float, consistency: Consistency = "linearizable") -> Answer:
-        """Any query by value. Raises ``Unavailable``."""
+        """Run a query and return its decoded answer. Raises ``Unavailable`` on timeout."""
         answer = await self._log.query(queries.encode_query(query), consistency=consistency, timeout=within_s)
         return decoded(decode_answer, answer)

@@ -1,8 +1,8 @@
-"""Tells another program what happens in the shop: each event as a signed request, in order, at least once.
+"""Deliver the shop's events as signed webhooks, in order and at least once.
 
-Signatures are those of Standard Webhooks (``webhook-id``, ``webhook-timestamp``, ``webhook-signature``), for which
-every language has a library. How far it came stands in a file, so it goes on after a restart where it was: if the shop
-has the same event there. One that was begun anew or restored gives its numbers a second time.
+Signatures follow Standard Webhooks (``webhook-id``, ``webhook-timestamp``, ``webhook-signature``), which has libraries
+for most languages. The delivery position is stored in a file. Delivery resumes there only if the shop still has the
+same event at that position, because a recreated or restored shop reuses event numbers.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from shop_sm.commands import OpenFeed
 from shop_sm.queries import EventsQuery
 
 from .json_lines import append_line, open_lines
-from .retrying_client import WITHIN_S, PatientShop
+from .retrying_client import WITHIN_S, RetryingShop
 
 TIMEOUT_S = 10.0
 LETTERS_MAX = 100
 KEY_PREFIX = "whsec_"
 DONE = re.compile(r"([0-9]{1,16})(?: ([0-9a-f]{16}))?")
-"""The last event's number, and what it was (``mark_of``); a person may write the number alone."""
+"""The state file's format: the last event's number and, optionally, its fingerprint (``fingerprint_of``)."""
 
 
 def body_of(event: EventAnswer) -> bytes:
@@ -44,13 +44,13 @@ def body_of(event: EventAnswer) -> bytes:
     return json.dumps({"number": event.number, "type": event.kind, "data": fields}).encode()
 
 
-def mark_of(event: EventAnswer) -> str:
-    """Tells it from the event that another shop has under the same number."""
+def fingerprint_of(event: EventAnswer) -> str:
+    """Return a hash of an event, to distinguish it from another shop's event with the same number."""
     return hashlib.sha256(body_of(event)).hexdigest()[:16]
 
 
 def signed_headers(secret: bytes, number: int, body: bytes, at_s: int) -> dict[str, str]:
-    """``number`` is the event's: a receiver that has seen it may leave the second one out."""
+    """Return the signed headers of a webhook. The ID contains the event ``number``, so receivers can deduplicate."""
     name = f"event-{number}"
     signature = hmac.digest(secret, f"{name}.{at_s}.".encode() + body, "sha256")
     return {
@@ -62,30 +62,30 @@ def signed_headers(secret: bytes, number: int, body: bytes, at_s: int) -> dict[s
 
 
 def signing_key(secret: str) -> bytes:
-    """``whsec_`` and base64 is how the libraries of Standard Webhooks are told a key; anything else is one as it is.
+    """Return the signing key for a secret: base64-decoded if it starts with ``whsec_``, and otherwise its UTF-8 bytes.
 
-    Raises ``ConfigError``.
+    Raises ``ConfigError`` if the base64 is invalid.
     """
     if not secret.startswith(KEY_PREFIX):
         return secret.encode()
     try:
         return base64.b64decode(secret.removeprefix(KEY_PREFIX), validate=True)
     except ValueError:
-        raise ConfigError(f"the secret begins with {KEY_PREFIX}, but base64 does not follow") from None
+        raise ConfigError(f"the secret begins with {KEY_PREFIX}, but the rest is not valid base64") from None
 
 
-class _Unmoved(urllib.request.HTTPRedirectHandler):
-    """Follows nobody elsewhere: a POST would arrive there as a GET, without the event, and count as delivered."""
+class _NoRedirectHandler(urllib.request.HTTPRedirectHandler):
+    """Disables redirects. A redirected POST would become a GET without the event, yet count as delivered."""
 
     def redirect_request(self, *where: object) -> None:
-        """None refuses it, and the status is an error like any other."""
+        """Return None, which makes urllib treat the redirect as an HTTP error."""
 
 
-OPENER = urllib.request.build_opener(_Unmoved)
+OPENER = urllib.request.build_opener(_NoRedirectHandler)
 
 
 def post(url: str, body: bytes, headers: dict[str, str]) -> str:
-    """Answers what went wrong, or nothing."""
+    """POST a webhook. Return an error message, or an empty string on success."""
     try:
         request = urllib.request.Request(url, body, headers, method="POST")
         with OPENER.open(request, timeout=TIMEOUT_S):
@@ -99,17 +99,16 @@ def post(url: str, body: bytes, headers: dict[str, str]) -> str:
 
 
 @attrs.define
-class Courier:
+class WebhookSender:
     """Delivers the events of one shop to one URL.
 
-    Parameters
-    ----------
-    state: the file that holds the number of the last event that is done with, and its mark.
-    tries: after so many an event goes to the dead letters, a line of JSON each in ``STATE.dead``, and the next is due.
-    pause_s: before the second try; it doubles each time, to a minute.
+    Attributes:
+        state: The file that stores the number and fingerprint of the last processed event.
+        tries: The number of attempts before an event is appended to the dead-letter file ``STATE.dead`` and skipped.
+        pause_s: The delay before the first retry. It doubles with each retry, up to one minute.
     """
 
-    shop: PatientShop
+    shop: RetryingShop
     url: str
     secret: bytes
     state: Path
@@ -122,34 +121,31 @@ class Courier:
         return self.state.with_name(f"{self.state.name}.dead")
 
     def done_through(self) -> tuple[int, str]:
-        """The last event that is done with, and its mark. Raises ``ConfigError`` for a file that says something
-        else."""
+        """Return the last processed event's number and fingerprint. Raises ``ConfigError`` for a bad state file."""
         if self.state.exists() and not self.state.is_file():
-            raise ConfigError(
-                f"{self.state} is a device or a folder, and a file would take its place; name another one"
-            )
+            raise ConfigError(f"{self.state} is not a regular file; pass a different --state path")
         text = self._text()
         done = DONE.fullmatch(text or "0")
         if done is None:
             raise ConfigError(
-                f"{self.state} holds no event's number but {text[:20]!r}; write there the last one that was delivered, "
-                "or remove it to begin with the oldest that is kept"
+                f"{self.state} must hold an event number, not {text[:20]!r}; write the number of the last delivered "
+                "event into it, or remove it to start from the oldest retained event"
             )
         return int(done[1]), done[2] or ""
 
     def _text(self) -> str:
-        """Empty before it has met the shop: then it begins with the oldest event that is kept, and has missed none."""
+        """Return the state file's content. It is empty on the first run, which starts at the oldest event."""
         return self.state.read_text("utf-8", "replace").strip() if self.state.exists() else ""
 
     def begin(self) -> None:
-        """Raises what would keep it from remembering, before anything is sent: ``ConfigError``, ``OSError``."""
+        """Check that the state file is valid and writable before sending. Raises ``ConfigError`` or ``OSError``."""
         self.done_through()
         self._write(self._text())
 
     async def deliver_forever(self, look_interval_s: float = 0.5) -> None:
-        """Runs until it is cancelled; while the shop does not answer it waits.
+        """Deliver events until cancelled, and keep retrying while the shop is unavailable.
 
-        Raises ``ConfigError`` and ``ClusterReplaced`` if it is not the shop any more whose events were delivered.
+        Raises ``ConfigError`` or ``ClusterReplaced`` if the shop was restored or replaced since the last delivery.
         """
         is_open = False
         while True:
@@ -166,30 +162,30 @@ class Courier:
                 await anyio.sleep(look_interval_s)
 
     async def deliver_some(self) -> int:
-        """The next page of events; answers how many. Raises ``ConfigError`` if they are another shop's."""
-        after, mark = self.done_through()
+        """Deliver the next page of events and return their count. Raises ``ConfigError`` if the shop was replaced."""
+        after, fingerprint = self.done_through()
         page = await self.shop.ask(EventsQuery(max(after - 1, 0), LETTERS_MAX + 1), within_s=WITHIN_S)
         assert isinstance(page, EventsPage), page
-        self._check_same(after, mark, page)
+        self._check_same(after, fingerprint, page)
         if not self._text():
-            self._keep(max(page.first - 1, 0))
+            self._save_position(max(page.first - 1, 0))
         elif after < page.first - 1:
-            await self._bury(f"events {after + 1} to {page.first - 1} are not kept any more", None)
-            self._keep(page.first - 1)
+            await self._write_dead_letter(f"events {after + 1} to {page.first - 1} are not kept any more", None)
+            self._save_position(page.first - 1)
         events = [event for event in page.events if event.number > after][:LETTERS_MAX]
         for event in events:
             await self._deliver(event)
-            self._keep(event.number, mark_of(event))
+            self._save_position(event.number, fingerprint_of(event))
         return len(events)
 
-    def _check_same(self, after: int, mark: str, page: EventsPage) -> None:
-        """The last event that was delivered is there, and is the same, if it is kept still."""
-        marks = {event.number: mark_of(event) for event in page.events[:1]}
-        if after >= max(page.next_event, 1) or (mark and marks.get(after, mark) != mark):
+    def _check_same(self, after: int, fingerprint: str, page: EventsPage) -> None:
+        """Raise ``ConfigError`` if the last delivered event is beyond the shop's feed or has different content."""
+        fingerprints = {event.number: fingerprint_of(event) for event in page.events[:1]}
+        if after >= max(page.next_event, 1) or (fingerprint and fingerprints.get(after, fingerprint) != fingerprint):
             raise ConfigError(
-                f"{self.state} says that event {after} was delivered, and this shop has another one there or has not "
-                "come so far: it was restored or begun anew. Tell the receiver that numbers come a second time, and "
-                "write into the file behind which event to go on, 0 for all that are kept"
+                f"{self.state} says that event {after} was delivered, but this shop has a different event or none "
+                "with that number: it was restored or recreated. Warn the receiver that event numbers will repeat, "
+                "then write the number to resume after into the file (0 for all retained events)"
             )
 
     async def _deliver(self, event: EventAnswer) -> None:
@@ -201,19 +197,19 @@ class Courier:
                 return
             if number + 1 < self.tries:
                 await anyio.sleep(min(self.pause_s * 2**number, 60.0))
-        await self._bury(problem, json.loads(body))
+        await self._write_dead_letter(problem, json.loads(body))
 
-    async def _bury(self, problem: str, event: object) -> None:
+    async def _write_dead_letter(self, problem: str, event: object) -> None:
         async with open_lines(self.dead_letters) as file:
             append_line(file, {"problem": problem, "event": event})
             file.flush()
-            os.fsync(file.fileno())  # before the number that is behind it
+            os.fsync(file.fileno())  # must be durable before the position moves past this event
 
-    def _keep(self, number: int, mark: str = "") -> None:
-        self._write(f"{number} {mark}".strip())
+    def _save_position(self, number: int, fingerprint: str = "") -> None:
+        self._write(f"{number} {fingerprint}".strip())
 
     def _write(self, text: str) -> None:
-        """All of the new text or the old one, whenever the process dies or the power fails."""
+        """Replace the state file atomically, so that a crash or power failure leaves the old or the new content."""
         new = self.state.with_name(f"{self.state.name}.new")
         with new.open("w", encoding="utf-8") as file:
             file.write(text)

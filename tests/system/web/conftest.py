@@ -1,4 +1,4 @@
-"""A shop that is open."""
+"""Fixtures that provide a running shop for the web tests."""
 
 from __future__ import annotations
 

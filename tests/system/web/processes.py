@@ -1,4 +1,4 @@
-"""Real web processes at one address, and a shopper who sends again what got no answer, as the page's script does."""
+"""Real web processes on one port, and a client that retries unanswered requests as the page's script does."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ HEADERS = {"sec-fetch-site": "same-origin", "content-type": "application/x-www-f
 
 
 class WebProcesses:
-    """``count`` processes on one port."""
+    """A group of ``count`` web processes that share one port."""
 
     def __init__(self, cluster: LocalCluster, count: int = 2) -> None:
         self.port = free_ports(1)[0]
@@ -47,7 +47,7 @@ class WebProcesses:
             return subprocess.Popen(command, stdout=log, stderr=log)
 
     def kill_one(self) -> None:
-        """SIGKILL to the oldest, and another one in its place."""
+        """Kill the oldest web process with SIGKILL and start a replacement."""
         victim = self.running.pop(0)
         victim.kill()
         victim.wait()
@@ -61,7 +61,7 @@ class WebProcesses:
 
 @contextmanager
 def web_processes(cluster: LocalCluster, count: int = 2) -> Iterator[WebProcesses]:
-    """Ended with the block."""
+    """Run web processes for the duration of a ``with`` block."""
     web = WebProcesses(cluster, count)
     try:
         yield web
@@ -70,7 +70,7 @@ def web_processes(cluster: LocalCluster, count: int = 2) -> Iterator[WebProcesse
 
 
 class Shopper:
-    """A browser in a thread of its own; ``retries`` counts what had to be sent again."""
+    """A simulated browser that runs in its own thread. ``retries`` counts the requests that it had to resend."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -111,7 +111,7 @@ class Shopper:
 
 
 def captured(ledger: Path) -> set[str]:
-    """References of payments that the provider took."""
+    """Return the references of the payments that the provider captured."""
     import json
 
     lines = ledger.read_text().splitlines() if ledger.exists() else []

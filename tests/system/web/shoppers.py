@@ -1,4 +1,4 @@
-"""A crowd in front of the shop while its processes are killed: what it buys, how long that takes, whether it is right.
+"""Load-test the web shop while killing its processes, and check throughput, latency and correctness.
 
     python -m tests.system.web.shoppers                           200 shoppers for two minutes, a kill each five seconds
     python -m tests.system.web.shoppers --orders                  POST /orders alone: 64 under way, nobody is killed
@@ -26,19 +26,19 @@ from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
 from shop_sm.commands import AdjustStock, PutProduct
 from shop_sm.order_status import Status
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
 
 KILL_EVERY_S = 5.0
 PRODUCTS = 20
 PIECES = 3_000
-"""Of each product: some sell out, so that overselling could show."""
+"""The initial stock of each product. Some products sell out, so that overselling would be detected."""
 
 
 @dataclass
 class Line:
-    """One keep-alive connection that is made anew when it breaks."""
+    """An HTTP keep-alive connection that reconnects after a failure."""
 
     port: int
     token: str = ""
@@ -46,7 +46,7 @@ class Line:
     streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def ask(self, method: str, url: str, body: Any = None, key: str = "") -> tuple[int, bytes]:
-        """Sends until there is an answer other than 503 and 504."""
+        """Send a request, and retry until the response has a status other than 503 or 504."""
         while True:
             try:
                 status, answer = await asyncio.wait_for(self._ask(method, url, body, key), 15)
@@ -79,7 +79,7 @@ class Line:
 
 @dataclass
 class Crowd:
-    """What all of them saw. ``paid`` are orders that were answered as paid."""
+    """The combined results of all simulated shoppers. ``paid`` holds the orders acknowledged as paid."""
 
     port: int
     seconds: float
@@ -118,7 +118,7 @@ class Crowd:
         return answer
 
     async def buy(self, line: Line, number: int, turn: int) -> None:
-        """A look around, an order, its payment twice."""
+        """Browse, place an order and send its payment twice."""
         wanted = {"sku": f"p-{random.randrange(PRODUCTS)}", "quantity": random.randrange(1, 4)}
         await line.ask("GET", f"/api/products/{wanted['sku']}")
         status, answer = await self.timed(line, "POST", "/api/orders", {"lines": [wanted]}, f"{number}-{turn}")
@@ -162,7 +162,7 @@ class Crowd:
 
 
 def crowd(port: int, arguments: argparse.Namespace) -> Crowd:
-    """All shoppers, in an event loop and a process of their own."""
+    """Run all shoppers in their own event loop. This is the entry point of a separate process."""
     found = Crowd(port, arguments.seconds)
     if arguments.orders:
         asyncio.run(found.run(64, found.order, 4))
@@ -174,7 +174,7 @@ def crowd(port: int, arguments: argparse.Namespace) -> Crowd:
 
 
 async def kill_in_turn(cluster: LocalCluster, web: WebProcesses) -> None:
-    """The leader, a web process, a follower; each comes back."""
+    """Kill and restart the leader, a web process and a follower in turn."""
     for turn in range(10_000):
         await trio.sleep(KILL_EVERY_S)
         if turn % 3 == 1:
@@ -187,7 +187,7 @@ async def kill_in_turn(cluster: LocalCluster, web: WebProcesses) -> None:
         await cluster.start(victim)
 
 
-async def fill(shop: PatientShop) -> None:
+async def fill(shop: RetryingShop) -> None:
     for sku, pieces in [*((f"p-{number}", PIECES) for number in range(PRODUCTS)), ("plenty", 10**9), ("more", 10**9)]:
         await shop.run(PutProduct(sku, f"Product {sku}", 250, "EUR"), within_s=30)
         await shop.run(AdjustStock(sku, pieces, "opening"), within_s=30)
@@ -195,7 +195,7 @@ async def fill(shop: PatientShop) -> None:
 
 async def main(arguments: argparse.Namespace) -> int:
     async with local_cluster(replicas=5, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
-        await fill(PatientShop(log))
+        await fill(RetryingShop(log))
         with web_processes(cluster) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             command = [sys.executable, "-m", "tests.system.web.shoppers", "--port", str(web.port), *sys.argv[1:]]

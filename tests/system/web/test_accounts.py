@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shop_sm.commands import SignUp
-from shop_sm.model.validation import one_name
+from shop_sm.model.validation import normalize_name
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
@@ -112,7 +112,7 @@ async def test_an_account_from_before_is_found_under_its_old_name(town: Town) ->
 @given(st.text())
 def test_a_name_has_one_spelling(name: str) -> None:
     """Spelled again it stays as it is."""
-    assert one_name(one_name(name)) == one_name(name)
+    assert normalize_name(normalize_name(name)) == normalize_name(name)
 
 
 async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
@@ -154,7 +154,7 @@ async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
         lengths.append(len(text))
         return text
 
-    for function in ("one_name", "one_spelling"):
+    for function in ("normalize_name", "normalize_text"):
         monkeypatch.setattr(f"shop_sm.web.services.authentication.{function}", watched)
     form = {"name": "Ann", "password": PASSWORD} | {field: "a" + "\u0300\u0316" * 4_000} | button
     answer = await town.visit().post("/sign-in", **form)
@@ -167,4 +167,4 @@ async def test_a_name_that_is_taken_may_be_ones_own(town: Town) -> None:
     await town.customer()
     page = await town.visit().post("/sign-in", name="Ann", password="something else", new="yes", next="/")
     assert page.status == 409
-    assert "add something that tells them apart. If it is you, log in" in page.words
+    assert "choose a different name. If it is you, log in" in page.words

@@ -18,8 +18,8 @@ from replog import LocalCluster, local_cluster
 from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
 from shop_sm.order_status import Status
-from shop_sm.web.services.demo_catalogue import fill_shelves
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.demo_catalogue import load_demo_catalogue
+from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
 
@@ -178,7 +178,7 @@ def live_through(street: Callable[[Browser], Street]) -> list[str]:
 async def test_one_order_and_one_payment_every_time() -> None:
     """Seven customers, each with a mishap of her own; at the end the books of all replicas agree."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
-        await fill_shelves(PatientShop(log))
+        await load_demo_catalogue(RetryingShop(log))
         leader = await cluster.leader()
         with web_processes(cluster) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")

@@ -15,7 +15,7 @@ from shop_sm.order_status import Status
 from shop_sm.web.app import event_lines
 from shop_sm.web.services.event_feed import Feed, expire_forever
 from shop_sm.web.services.payments import TestProvider
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.retrying_client import RetryingShop
 
 from .test_pages import buy, order_of
 from .visiting import Answer, Town
@@ -72,7 +72,7 @@ async def test_a_bank_that_is_silent_for_others_keeps_no_money_waiting(
     for number in range(40):
         sell(f"late-{number}")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Feed(PatientShop(town.log), bank).follow)
+        nursery.start_soon(Feed(RetryingShop(town.log), bank).follow)
         await trio.sleep(20)
         sell("late-40")
         sell("good")
@@ -103,7 +103,7 @@ async def test_one_call_that_never_returns_stops_no_other_payment(
     shop.do(OpenFeed())
     shop.do(RegisterCustomer("ann", "Ann"))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Feed(PatientShop(town.log), bank).follow)
+        nursery.start_soon(Feed(RetryingShop(town.log), bank).follow)
         for name in ("hangs", "good"):
             shop.do(PlaceOrder(name, "ann", [Wanted("sencha", 1)]))
             shop.do(PayOrder(name, 1_280, "EUR", f"{name}~1-500"))
@@ -136,7 +136,7 @@ async def test_who_starts_goes_on_where_all_is_settled(
     for number in range(2, 50):
         sell(number)
     later = TestProvider(tmp_path / "later")
-    await follow(Feed(PatientShop(town.log), later))
+    await follow(Feed(RetryingShop(town.log), later))
     taken = [json.loads(line)["reference"] for line in (tmp_path / "later").read_text().splitlines()]
     assert sorted(taken) == sorted(f"o-{number}~1-500" for number in range(2, 50))
     assert shop.violations() == []
@@ -158,7 +158,7 @@ async def test_money_is_settled_though_its_events_are_forgotten(
 
     async def follow() -> None:
         with trio.move_on_after(2):
-            await (town.feed if is_running else Feed(PatientShop(town.log), TestProvider(town.ledger))).follow()
+            await (town.feed if is_running else Feed(RetryingShop(town.log), TestProvider(town.ledger))).follow()
 
     await follow()
     for name in ("o-1", "o-2"):
@@ -199,7 +199,7 @@ async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(
     assert "sold out" in (await town.visit().get("/products/kyusu")).words
     town.log.shop.now_ms += 3_600_000
     with trio.move_on_after(60):
-        await expire_forever(PatientShop(town.log))
+        await expire_forever(RetryingShop(town.log))
     assert "only 3 left" in (await town.visit().get("/products/kyusu")).words
 
 
@@ -214,7 +214,7 @@ async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(
         shop.do(PlaceOrder(f"o-{number}", "ann", [Wanted("sencha", 1)]))
     shop.now_ms += 3_600_000
     with trio.move_on_after(1):
-        await expire_forever(PatientShop(town.log))
+        await expire_forever(RetryingShop(town.log))
     assert shop.stock("sencha") == before
 
 

@@ -134,7 +134,7 @@ async def test_a_place_says_what_it_takes(town: Town, url: str) -> None:
     answer = await town.visit().send("BREW", url)
     assert answer.status == 405
     assert {"GET", "PUT"} & set(answer.headers["allow"].split(", "))
-    assert "is no page" not in answer.text
+    assert "is not a page" not in answer.text
 
 
 async def test_half_a_request_does_nothing(town: Town) -> None:

@@ -38,7 +38,7 @@ def shot(page: Page, name: str) -> None:
         page.screenshot(path=Path(SHOTS) / f"{name}.png", full_page=True)
 
 
-class Visitor:
+class User:
     """Somebody with some windows; what the browser complains of is kept."""
 
     def __init__(self, browser: Browser) -> None:
@@ -60,7 +60,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
 
     follower = next(name for name in pages if name != leader)
     with sync_playwright() as play:
-        visitor = Visitor(play.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"]))
+        visitor = User(play.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"]))
         page, phone = visitor.open(pages[follower]), visitor.open(pages[follower], **PHONE)
         of_the_dead = visitor.open(pages[leader])
         for window in (page, phone, of_the_dead):

@@ -24,9 +24,9 @@ from shop_sm.commands import (
 from shop_sm.limits import LINES_MAX, PAYMENTS_TRIED_MAX
 from shop_sm.queries import OrderQuery
 from shop_sm.web.pages.storefront import PRODUCTS_A_PAGE
-from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference_of
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.retrying_client import RetryingShop
 from tests.unit.shop_sm.memory_log import Receipt
 
 from .visiting import PASSWORD, Answer, Town, Visit, open_town
@@ -442,7 +442,7 @@ async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
     new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
     where = (await merchant.post("/desk/products", **new)).location
     taken = await merchant.post("/desk/products", **new | {"name": "Another kettle", "revision": "0"})
-    assert "there is a product kettle at revision 1" in taken.words
+    assert "product kettle is at revision 1" in taken.words
     page = await merchant.get(where)
     stock = page.fields(f"{where}/stock") | {"delta": "4", "reason": "first delivery"}
     for _ in range(2):
@@ -667,7 +667,7 @@ async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town
     for command in changes:
         shop.do(command)
     before = dict(shop.store.scan(b"", None))
-    await fill_shelves(PatientShop(town.log))
+    await load_demo_catalogue(RetryingShop(town.log))
     assert dict(shop.store.scan(b"", None)) == before
 
 

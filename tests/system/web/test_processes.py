@@ -21,8 +21,8 @@ from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.cli.dev import RESTART_AFTER_S, _Plan, _Shop
 from shop_sm.order_status import Status
-from shop_sm.web.services.demo_catalogue import fill_shelves
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.demo_catalogue import load_demo_catalogue
+from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
 
@@ -34,7 +34,7 @@ PASSWORD = "correct horse"
 async def test_who_is_killed_between_click_and_answer_is_not_noticed() -> None:
     """The leader dies under the order, a web process under the payment; the customer has what she bought, once."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
-        await fill_shelves(PatientShop(log))
+        await load_demo_catalogue(RetryingShop(log))
         with web_processes(cluster) as web:
             shopper = Shopper(web.port)
             await trio.to_thread.run_sync(shopper.get, "/")

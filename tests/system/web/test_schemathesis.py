@@ -12,8 +12,8 @@ import trio
 
 from replog import local_cluster
 from shop_sm import ShopClient
-from shop_sm.web.services.demo_catalogue import fill_shelves
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.demo_catalogue import load_demo_catalogue
+from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, web_processes
 
@@ -30,7 +30,7 @@ async def test_every_answer_is_as_described() -> None:
     """Statuses, types, headers and refusals; no mistake of ours, and the books are right at the end."""
     pytest.importorskip("schemathesis", reason="schemathesis is not installed: `make web` brings it")
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
-        await fill_shelves(PatientShop(log))
+        await load_demo_catalogue(RetryingShop(log))
         with web_processes(cluster, 1) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             url = f"http://127.0.0.1:{web.port}"

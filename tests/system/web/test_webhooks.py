@@ -18,8 +18,8 @@ from replog.errors import ConfigError
 from shop_sm.commands import AdjustStock, OpenFeed
 from shop_sm.web.server import listening
 from shop_sm.web.services.payments import TestProvider
-from shop_sm.web.services.retrying_client import PatientShop
-from shop_sm.web.services.webhooks import Courier, post, signing_key
+from shop_sm.web.services.retrying_client import RetryingShop
+from shop_sm.web.services.webhooks import WebhookSender, post, signing_key
 
 from .visiting import Town
 
@@ -47,14 +47,14 @@ async def test_each_event_is_delivered_and_the_hopeless_kept(
         got.append(number)
         return ""
 
-    courier = Courier(PatientShop(town.log), "http://other.test", SECRET, tmp_path / "state", 4, send=receive)
+    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", 4, send=receive)
     courier.dead_letters.write_text('{"problem": "50')  # the disk was full once
     assert await courier.deliver_some() == 5
     assert got == [1, 2, 4, 5]
     _, dead = courier.dead_letters.read_text().splitlines()
     assert json.loads(dead)["event"]["number"] == 3
     town.log.shop.do(AdjustStock("sencha", 1, "d-6"))
-    again = Courier(PatientShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
+    again = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
     assert await again.deliver_some() == 1
     assert got[-1] == 6
 
@@ -71,7 +71,7 @@ async def test_another_shops_events_do_not_follow(
         return ""
 
     state = tmp_path / "state"
-    courier = Courier(PatientShop(town.log), "http://other.test", SECRET, state, send=receive)
+    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, state, send=receive)
     town.log.shop.do(OpenFeed())
     town.log.shop.do(AdjustStock("sencha", 1, "d-1"))
     assert await courier.deliver_some() == 1
@@ -79,7 +79,7 @@ async def test_another_shops_events_do_not_follow(
     number, mark = state.read_text().split()
     for text in (f"{int(number) + 1} {mark}", str(int(number) + 1), f"{number} {'0' * 16}"):
         state.write_text(text)
-        with pytest.raises(ConfigError, match="restored or begun anew"):
+        with pytest.raises(ConfigError, match="restored or recreated"):
             await courier.deliver_forever()
         assert len(got) == 1
     state.write_text("0")
@@ -140,12 +140,12 @@ async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Pat
     """Before anything is sent."""
     state = tmp_path / "state"
     state.write_text("yesterday")
-    with pytest.raises(ConfigError, match="holds no event's number but 'yesterday'"):
-        Courier(PatientShop(town.log), "http://other.test", SECRET, state).begin()
-    with pytest.raises(ConfigError, match="is a device or a folder"):
-        Courier(PatientShop(town.log), "http://other.test", SECRET, Path("/dev/null")).begin()
+    with pytest.raises(ConfigError, match="must hold an event number, not 'yesterday'"):
+        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, state).begin()
+    with pytest.raises(ConfigError, match="is not a regular file"):
+        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, Path("/dev/null")).begin()
     with pytest.raises(OSError, match="No such file"):
-        Courier(PatientShop(town.log), "http://other.test", SECRET, tmp_path / "nowhere" / "state").begin()
+        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "nowhere" / "state").begin()
 
 
 async def test_events_that_were_forgotten_meanwhile_are_told(
@@ -158,8 +158,8 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
     for number in range(1, 9):
         town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
     (tmp_path / "state").write_text("2")
-    courier = Courier(
-        PatientShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=lambda url, body, headers: ""
+    courier = WebhookSender(
+        RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=lambda url, body, headers: ""
     )
     assert await courier.deliver_some() == 3
     assert json.loads(courier.dead_letters.read_text())["problem"] == "events 3 to 5 are not kept any more"
@@ -180,7 +180,7 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
         got.append(headers["webhook-id"])
         return ""
 
-    courier = Courier(PatientShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
+    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
     courier.begin()
     if not is_new_to_the_shop:
         assert await courier.deliver_some() == 0

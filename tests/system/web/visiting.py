@@ -1,6 +1,6 @@
-"""A browser without a window and a program without a socket: requests straight into the web application.
+"""Test clients that call the ASGI application directly, without a browser or socket.
 
-The shop behind it is one replica in memory that loses answers if it is told to (``tests/unit/shop_sm/memory_log``).
+The shop runs on one in-memory replica that can be made to lose replies (``tests/unit/shop_sm/memory_log.py``).
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from starlette.types import ASGIApp
 from shop_sm.commands import SignUp, encode_command
 from shop_sm.web.api.dispatch import Service
 from shop_sm.web.app import web_app
-from shop_sm.web.services.authentication import Visitors
-from shop_sm.web.services.demo_catalogue import fill_shelves
+from shop_sm.web.services.authentication import Authenticator
+from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.event_feed import Feed
 from shop_sm.web.services.payments import PaymentProvider, TestProvider
-from shop_sm.web.services.retrying_client import PatientShop
+from shop_sm.web.services.retrying_client import RetryingShop
 from tests.unit.shop_sm.memory_log import MemoryLog
 
 QUICK = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
@@ -34,7 +34,7 @@ PASSWORD = "correct horse"
 
 @dataclass
 class Answer:
-    """What came back; ``location`` where it leads."""
+    """An HTTP response. ``location`` is the target of a redirect."""
 
     status: int
     headers: dict[str, str]
@@ -50,7 +50,7 @@ class Answer:
 
     @property
     def words(self) -> str:
-        """What the main part of a page says, without its markup, and with a plain x for the sign of multiplication."""
+        """Return the text of the page's main element, without markup and with x for the multiplication sign."""
         main = self.text.partition("<main")[2].partition(">")[2].partition("</main>")[0]
         plain = html.unescape(re.sub(r"<[^>]+>", " ", main)).replace("\u00d7", "x")
         return re.sub(r"\s+", " ", plain).strip()
@@ -60,7 +60,7 @@ class Answer:
         return self.headers["location"]
 
     def fields(self, action: str) -> dict[str, str]:
-        """The fields of the form that goes to ``action``, as the page filled them."""
+        """Return the prefilled fields of the form that submits to ``action``."""
         form = re.search(rf'<form[^>]*action="{re.escape(action)}".*?</form>', self.text, re.DOTALL)
         assert form, f"no form to {action}"
         inputs = re.findall(r"<input[^>]*>", form.group())
@@ -70,7 +70,7 @@ class Answer:
 
 @dataclass
 class Visit:
-    """One browser: it keeps cookies."""
+    """A simulated browser with its own cookies."""
 
     app: ASGIApp
     cookies: dict[str, str] = field(default_factory=dict)
@@ -88,7 +88,7 @@ class Visit:
         is_whole: bool = True,
         **headers: str,
     ) -> Answer:
-        """One request; ``headers`` have underscores for hyphens. What is not whole ends with the connection."""
+        """Send a request. Underscores in header names become hyphens. An incomplete request ends in a disconnect."""
         sent = {"host": "shop.test", "sec-fetch-site": "same-origin"} | self.headers
         if json is not None:
             raw = _json(json)
@@ -129,7 +129,7 @@ class Visit:
         return await self.send("GET", url)
 
     async def post(self, url: str, **form: str) -> Answer:
-        """A form without script."""
+        """Submit a form as a browser without JavaScript would."""
         return await self.send("POST", url, form=form)
 
 
@@ -155,7 +155,7 @@ def _scope(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
 
 @dataclass
 class Town:
-    """A shop and its web application, with a merchant and goods on the shelves."""
+    """A test shop and its web application, with a merchant account and a stocked catalogue."""
 
     log: MemoryLog
     app: ASGIApp
@@ -166,7 +166,7 @@ class Town:
         return Visit(self.app)
 
     async def customer(self, name: str = "Ann") -> Visit:
-        """Somebody who has an account, with a token for the API and a cookie for pages."""
+        """Create an account and return a client with its API token and session cookie."""
         visit = self.visit()
         answer = await visit.send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
         assert answer.status == 201, answer.text
@@ -183,19 +183,19 @@ class Town:
         return visit
 
     def payments(self, what: str = "captured") -> set[str]:
-        """References of which the provider was asked for this."""
+        """Return the payment references for which the provider recorded the operation ``what``."""
         lines = self.ledger.read_text().splitlines() if self.ledger.exists() else []
         return {one["reference"] for one in map(json.loads, lines) if one["what"] == what}
 
 
 async def open_town(folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None) -> Town:
     log = MemoryLog()
-    shop = PatientShop(log)
-    await fill_shelves(shop)
+    shop = RetryingShop(log)
+    await load_demo_catalogue(shop)
     log.trouble = trouble
     ledger = folder / "payments.jsonl"
     provider = provider or TestProvider(ledger)
-    visitors = Visitors(shop, "a secret of this test")
-    visitors.hasher = QUICK
+    authenticator = Authenticator(shop, "a secret of this test")
+    authenticator.hasher = QUICK
     feed = Feed(shop, provider)
-    return Town(log, web_app(Service(shop, visitors, provider), feed, is_https=False), ledger, feed)
+    return Town(log, web_app(Service(shop, authenticator, provider), feed, is_https=False), ledger, feed)

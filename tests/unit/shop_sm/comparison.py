@@ -1,4 +1,4 @@
-"""Whether a shop and the model agree: the same result for each command, the same stock and money after it."""
+"""Model-based testing: check that the shop and the reference model agree on results, stock and money."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ORDERS = [f"o-{number}" for number in range(60)]
 
 
 def differences(shop: ShopUnderTest, model: ModelShop) -> list[str]:
-    """What the two show differently, and what the shop's own invariants say."""
+    """Return the differences between the shop and the model, and any violations of the shop's invariants."""
     found = list(shop.violations())
     for sku in model.products:
         expected = (model.on_hand(sku), model.reserved(sku), model.sold(sku))
@@ -40,7 +40,7 @@ def differences(shop: ShopUnderTest, model: ModelShop) -> list[str]:
 
 
 def cart_differences(shop: ShopUnderTest, model: ModelShop) -> list[str]:
-    """Carts that hold something else."""
+    """Return a message for each cart that differs between the shop and the model."""
     found = []
     for customer in model.customers:
         cart = shop.ask(CartQuery(customer))
@@ -52,7 +52,7 @@ def cart_differences(shop: ShopUnderTest, model: ModelShop) -> list[str]:
 
 
 def step(shop: ShopUnderTest, model: ModelShop, command: c.Command) -> str | None:
-    """Runs ``command`` on both; a sentence if they answer differently."""
+    """Run ``command`` on the shop and the model. Return a message if their results differ."""
     expected = model.do(command, shop.now_ms)
     result = shop.do(command)
     if result == expected:
@@ -61,7 +61,7 @@ def step(shop: ShopUnderTest, model: ModelShop, command: c.Command) -> str | Non
 
 
 def random_command(rng: random.Random, model: ModelShop) -> c.Command:
-    """A command that is as likely to fit as not; payments are mostly of the right amount."""
+    """Return a random command that is valid about half the time. Most payments have the right amount."""
     sku, order = rng.choice(SKUS), rng.choice(ORDERS)
     kind = rng.choices(range(11), weights=[2, 1, 4, 3, 24, 14, 5, 3, 6, 1, 30])[0]
     if kind == 0:
@@ -97,7 +97,7 @@ def random_command(rng: random.Random, model: ModelShop) -> c.Command:
 
 
 def random_purchase(rng: random.Random, model: ModelShop, order: str) -> c.Command:
-    """What a customer does on the web: carts, check-outs, cancelled parts, and all of it under idempotency keys."""
+    """Return a random web command (cart, checkout or partial cancellation), possibly with an idempotency key."""
     customer, sku = rng.choice(CUSTOMERS), rng.choice(SKUS[:3])
     kind = rng.choices(range(7), weights=[4, 6, 12, 8, 1, 6, 3])[0]
     if kind == 0:
@@ -150,9 +150,9 @@ def random_purchase(rng: random.Random, model: ModelShop, order: str) -> c.Comma
 
 
 def late_payers(number: int) -> Iterator[tuple[int, c.Command]]:
-    """(ms passed, command): six orders come due in one moment, and the last one's payment with them.
+    """Yield (elapsed ms, command) steps in which six orders fall due just as the last one's payment arrives.
 
-    A story that random histories meet too seldom: expiry is bounded, so the payer is ahead of it.
+    Random histories rarely hit this case: expiry is bounded per command, so the payment runs before its order expires.
     """
     sku = f"rush-{number}"
     yield 0, c.PutProduct(sku, "Rush", 100, "USD")
@@ -164,7 +164,7 @@ def late_payers(number: int) -> Iterator[tuple[int, c.Command]]:
 
 
 def returned_part(number: int) -> Iterator[tuple[int, c.Command]]:
-    """(ms passed, command): a part of a paid order is cancelled and refunded, each twice as by a nervous clerk."""
+    """Yield (elapsed ms, command) steps that cancel and refund part of a paid order, sending each twice."""
     sku, order = f"part-{number}", f"order-{number}"
     yield 0, c.PutProduct(sku, "Part", 333, "USD")
     yield 0, c.AdjustStock(sku, 5, "delivery")
@@ -176,10 +176,11 @@ def returned_part(number: int) -> Iterator[tuple[int, c.Command]]:
 
 
 def order_cut_down(number: int) -> Iterator[tuple[int, c.Command]]:
-    """(ms passed, command): an order just large enough to be sent for nothing loses one cheap thing, then most of it.
+    """Yield (elapsed ms, command) steps that cancel parts of an order at the free shipping threshold.
 
-    A small one, with the names of its things, keeps its shipping. The large one is paid, and packed by somebody who
-    does not know; one of its spoons comes back, and two clerks see it.
+    A small order with stored product names keeps its shipping charge. The large order is paid and shipped with an
+    outdated
+    unit count, and then two clerks record the same returned item.
     """
     pot, spoon, order = f"pot-{number}", f"spoon-{number}", f"large-{number}"
     for sku, price_minor in ((pot, 1_000), (spoon, 101)):
@@ -199,7 +200,7 @@ def order_cut_down(number: int) -> Iterator[tuple[int, c.Command]]:
 
 
 def history(rng: random.Random, model: ModelShop, steps: int) -> Iterator[tuple[int, c.Command]]:
-    """(ms passed, command): the opening, then random commands with a rush of late payers now and then."""
+    """Yield (elapsed ms, command) steps: setup, then random commands mixed with the scripted scenarios."""
     for command in OPENING:
         yield 0, command
     for number in range(steps):
@@ -216,7 +217,7 @@ def history(rng: random.Random, model: ModelShop, steps: int) -> Iterator[tuple[
 
 
 def first_difference(seed: int, steps: int) -> str | None:
-    """Runs a random history on both; what differs first, if anything does."""
+    """Run a random history on the shop and the model. Return the first difference, or None."""
     shop, model = ShopUnderTest(), ModelShop()
     for number, (ms, command) in enumerate(history(random.Random(seed), model, steps)):
         shop.wait(ms)

@@ -1,10 +1,9 @@
-"""What the shop costs, alone, in CPU: ``python -m tests.unit.shop_sm.cost [--products N] [--orders N] [--store lmdb]``.
+"""Benchmark the shop's CPU cost: ``python -m tests.unit.shop_sm.cost [--products N] [--orders N] [--store lmdb]``.
 
-Not a test, because a test never asserts a time; the figures are kept in docs/SHOP.md. Everything runs through the
-real Applier, in slots of 64 commands, as in a replica. With ``--store lmdb`` it runs over a data directory as a
-replica has it: the state is flushed by a thread every quarter of a second, the log is written, and at the end a real
-replica is started on the directory and timed until it leads, then killed under load and timed again. The time of an
-apply is that of its own thread.
+This is not a test, because tests never assert on timing. The results are in docs/SHOP.md. Commands run through the real
+Applier in slots of 64, as in a replica. With ``--store lmdb`` the benchmark uses a real data directory: it writes the
+log, and a thread syncs the state every 250 ms. It then times how long a real replica takes to become leader on that
+directory, after a clean start and after a kill under load. Apply times count only the applying thread.
 """
 
 from __future__ import annotations
@@ -53,12 +52,11 @@ START_MS = 1_700_000_000_000
 
 
 class Replica:
-    """An Applier fed with whole slots; the slots are encoded before the clock runs.
+    """Feeds whole slots to an Applier. The slots are encoded before timing starts.
 
-    Parameters
-    ----------
-    store: flushed every quarter of a second beside the work, as the node does.
-    log: every slot is written to it first; None: there is no log.
+    Args:
+        store: The state store, which a background thread syncs every 250 ms, as in a node.
+        log: The log to which each slot is written first, or None.
     """
 
     def __init__(self, store: StateStore, log: LogStore | None = None) -> None:
@@ -115,7 +113,7 @@ class Replica:
         self.flushes += 1
 
     def settle(self) -> None:
-        """Everything so far is on the disk."""
+        """Make everything applied so far durable."""
         self._write_log()
         if self._flush is not None:
             self._flush.result()
@@ -131,7 +129,7 @@ class Replica:
         self._store.close()
 
     def run(self, commands: Iterable[Command]) -> float:
-        """Applies them; microseconds of CPU a command."""
+        """Apply commands and return the CPU time per command in microseconds."""
         self.spent_s = 0.0
         count = 0
         for payloads in slots(commands):
@@ -141,7 +139,7 @@ class Replica:
         return self.spent_s / count * 1e6
 
     def ask(self, queries: list[Query]) -> float:
-        """Microseconds of CPU a query."""
+        """Run queries and return the CPU time per query in microseconds."""
         requests = [encode_query(query) for query in queries]
         query = self.applier.query
         begun_s = time.thread_time()
@@ -180,7 +178,7 @@ def orders(first: int, count: int, products: int, customers: int, rng: random.Ra
 
 
 def measure(products: int, stored_orders: int, measured: int = 20_000) -> dict[str, float]:
-    """Over a store in memory; see ``costs_of``."""
+    """Run ``costs_of`` on an in-memory store."""
     return costs_of(Replica(MemoryStateStore()), products, stored_orders, measured)
 
 
@@ -195,9 +193,9 @@ def costs_of(
     measured: int = 20_000,
     state_bytes: Callable[[], int] = no_bytes,
 ) -> dict[str, float]:
-    """An order of three lines, a product query, an order query, in us of CPU; bytes; and what the machine is worth.
+    """Measure the CPU microseconds of a three-line order, a product query and an order query, and the bytes stored.
 
-    ``hundred_additions_us`` is a loop of a hundred additions, to compare figures of different machines and moments.
+    ``hundred_additions_us`` times a loop of 100 additions, as a baseline for comparing machines and runs.
     """
     rng = random.Random(1)
     replica.run(catalogue(products))
@@ -223,7 +221,7 @@ def costs_of(
 
 
 def anonymous_bytes() -> int:
-    """Memory of this process that no file stands behind: what it needs whatever the page cache holds."""
+    """Return this process's anonymous memory, which excludes file-backed pages in the page cache."""
     status = Path("/proc/self/status").read_text()
     line = next(line for line in status.splitlines() if line.startswith("RssAnon:"))
     return int(line.split()[1]) * 1024
@@ -239,7 +237,7 @@ def hundred_additions_us() -> float:
 
 
 def measure_directory(folder: Path, products: int, stored_orders: int, measured: int = 20_000) -> dict[str, float]:
-    """The same over a replica's own data directory, and how long a real replica needs to lead on it."""
+    """Measure the costs on a real data directory, and the time that a replica needs to become leader on it."""
     format_directory(folder / "n1", node=NodeId(1), cluster=bytes(16), membership=Membership(1, (NodeId(1),)))
     directory = open_directory(folder / "n1")
     replica, log = opened(directory)
@@ -252,7 +250,7 @@ def measure_directory(folder: Path, products: int, stored_orders: int, measured:
 
 
 def live_bytes(state_path: Path) -> int:
-    """Pages in use; asked of another process, because LMDB opens a file once in one."""
+    """Return the bytes in used LMDB pages. This uses a subprocess, since a process can open a file only once."""
     command = "import sys; from pathlib import Path; from replog.storage.state.read_only import look_at_state as look; "
     command += "print(look(Path(sys.argv[1])).live_bytes)"
     return int(subprocess.run([sys.executable, "-c", command, state_path], check=True, capture_output=True).stdout)
@@ -265,9 +263,9 @@ def opened(directory: DataDirectory) -> tuple[Replica, LogStore]:
 
 
 async def restarts(folder: Path, order_count: int, products: int) -> dict[str, float]:
-    """From the start of a replica's process until it leads and serves, in seconds; Python's own start is in it.
+    """Measure the seconds from starting a replica's process until it serves as leader, including Python's startup.
 
-    First on what was closed cleanly; then after kill -9 in the middle of orders.
+    The first measurement follows a clean shutdown, and the second follows a SIGKILL under load.
     """
     begun_s = time.perf_counter()
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop", data_dir=folder) as cluster:

@@ -1,4 +1,4 @@
-"""A state machine that is no shop."""
+"""A state machine other than the shop, for testing clients against the wrong cluster."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Echo(StateMachine):
-    """Answers what it is told."""
+    """A state machine that replies with its input."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return command.payload

@@ -1,4 +1,4 @@
-"""A shop that loses a piece of stock with every order it ships: what the simulator has to find out."""
+"""A deliberately buggy shop that loses one unit of stock per shipped order. The simulator must detect it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shop_sm.workload import ShopWorkload
 
 
 class LeakyShop(Shop):
-    """Right in every answer, wrong in the state."""
+    """A shop that returns correct results but corrupts its stock records."""
 
     def apply(self, state: State, command: Command) -> bytes:
         reply = super().apply(state, command)

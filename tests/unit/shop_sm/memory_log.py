@@ -1,7 +1,7 @@
-"""A log of one replica in memory, with the calls of ``replog.Client`` that the shop uses.
+"""An in-memory, single-replica fake for the methods of ``replog.Client`` that the shop uses.
 
-It keeps the contract: a command raises ``OutcomeUnknown`` whether it was done or not, and one that raises
-``Unavailable`` was not. ``tests/unit/shop_sm/test_processes.py`` runs the same things against real replicas.
+It follows the client's contract: after ``OutcomeUnknown`` a command may have been applied, and after ``Unavailable`` it
+was not. ``tests/unit/shop_sm/test_processes.py`` runs the same scenarios against real replicas.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Receipt:
 
 @dataclass
 class MemoryLog:
-    """``trouble`` is the share of commands that fail, half of them after they were done."""
+    """A fake replog client. ``trouble`` is the fraction of commands that fail, half of them after being applied."""
 
     shop: ShopUnderTest = field(default_factory=ShopUnderTest)
     trouble: float = 0.0

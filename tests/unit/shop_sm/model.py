@@ -1,7 +1,7 @@
-"""The shop as plain Python: dictionaries and the rules, without keys, records, indexes or bytes.
+"""A reference model of the shop in plain Python dictionaries, without keys, records, indexes or encoding.
 
-Written from the rules in ``docs/SHOP.md``, not from ``shop_sm``, so that both can't be wrong in the same way by
-sharing code. It uses the commands and results as vocabulary only.
+It follows the rules in ``docs/SHOP.md`` and shares only the command and result classes with ``shop_sm``, so that shared
+code cannot give both the same bug.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class ModelProduct:
 
 @dataclass
 class ModelPart:
-    """Units of an order that were cancelled, by sku, and what was answered."""
+    """A partial cancellation in the model: the cancelled units by SKU, and the result that was returned."""
 
     units: dict[str, int]
     answer: r.LinesCancelled
@@ -73,19 +73,19 @@ class ModelOrder:
         return ordered - sum(part.units.get(sku, 0) for part in self.parts.values())
 
     def price(self) -> int:
-        """Of what is left; ``round`` takes a half to the even neighbour."""
+        """Return the price of the remaining units. ``round`` rounds half to even."""
         amounts = [self.left(sku) * price for sku, price in self.prices.items()] + [self.shipping]
         return sum(amount + round(amount * self.tax) for amount in amounts)
 
     def charge_shipping(self, most: int) -> None:
-        """Of an order that was large and is not any more: as much as leaves its price at ``most``."""
+        """Charge shipping after the order loses free shipping, keeping its price at or below ``most``."""
         if sum(self.left(sku) * price for sku, price in self.prices.items()) < self.free_from:
             self.shipping = self.full_shipping
             while self.price() > most:
                 self.shipping -= 1
 
     def due(self) -> int:
-        """What is paid for it: parts that were cancelled before the payment are not."""
+        """Return the amount payable, excluding parts cancelled before payment."""
         return self.price() + sum(part.answer.value_minor for part in self.parts.values() if part.answer.is_owed)
 
     @property
@@ -95,7 +95,7 @@ class ModelOrder:
 
 @dataclass
 class ModelShop:
-    """Stock is never stored: it is what was received less what orders hold, counted anew each time."""
+    """The reference model. It recomputes stock on demand as units received minus units held by orders."""
 
     products: dict[str, ModelProduct] = field(default_factory=dict)
     adjustments: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
@@ -441,7 +441,7 @@ class ModelShop:
         return sum(o.price() for o in self.orders.values() if o.status in GOODS_ARE_SOLD and o.currency == currency)
 
     def refund_due(self, currency: str) -> int:
-        """Of whole orders, and of parts that were paid."""
+        """Return the total of the refunds due in a currency, for whole orders and for paid parts."""
         orders = [order for order in self.orders.values() if order.currency == currency]
         parts = [part for order in orders for part in order.parts.values() if part.answer.is_owed and not part.refund]
         whole = sum(order.price() for order in orders if order.status is Status.REFUND_DUE)

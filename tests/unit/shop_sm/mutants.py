@@ -1,10 +1,10 @@
-"""Known mistakes of a shop, each planted in a copy of ``shop_sm`` and each to be caught.
+"""Mutation tests: inject known bugs into a copy of ``shop_sm`` and check that each is detected.
 
-    python -m tests.unit.shop_sm.mutants            every mutant, as a table
-    python -m tests.unit.shop_sm.mutants NAME       one of them, with what caught it
+    python -m tests.unit.shop_sm.mutants            run every mutant and print a table
+    python -m tests.unit.shop_sm.mutants NAME       run one mutant and print what detected it
 
-A mutant is one change of text. It is caught by the random histories of ``comparison`` (the model says otherwise, or
-the shop's own invariants do) within a few seeds. One that is not caught means that the checks have a hole.
+A mutant is one text replacement. The random histories of ``comparison`` must detect it within a few seeds, through a
+difference from the model or an invariant violation. A surviving mutant shows a gap in the checks.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ STEPS = 400
 
 @dataclass(frozen=True)
 class Mutant:
-    """``before`` stands in ``file`` exactly once and becomes ``after``."""
+    """A mutation that replaces ``before``, which must occur exactly once in ``file``, with ``after``."""
 
     name: str
     file: str
@@ -183,7 +183,7 @@ MUTANTS = [
 
 
 def what_catches(mutant: Mutant) -> str | None:
-    """Plants the mutant in a copy and runs the histories over it; the first difference, or None."""
+    """Apply the mutant to a copy of the shop and run the histories. Return the first difference, or None."""
     with tempfile.TemporaryDirectory() as directory:
         plant(mutant, Path(directory))
         program = (

@@ -1,4 +1,4 @@
-"""Writes ``old_shop.xz``: commands that a shop of the first format was sent, and every record it kept of them.
+"""Generate ``old_shop.xz``: a command history and the records that the first storage format produced from it.
 
 It runs with the code that wrote those, commit 189bf62, and not with this one:
 
@@ -21,7 +21,7 @@ from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
 
 def write(path: Path) -> None:
-    """One random history, with the time that passed before each command."""
+    """Write one random history, with the time elapsed before each command."""
     shop, model = ShopUnderTest(), ModelShop()
     sent = []
     for ms, command in history(random.Random(11), model, 300):

@@ -1,4 +1,4 @@
-"""A shop behind the real Applier and a store in memory, driven one command a slot: what every test here talks to."""
+"""The unit tests' harness: a shop on the real Applier and an in-memory store, with one command per slot."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HOUR_MS = 3_600_000
 
 
 class ShopUnderTest:
-    """``do`` runs a command in a slot of its own at ``now_ms``; ``ask`` queries the state behind it."""
+    """A shop for tests. ``do`` applies a command in its own slot at ``now_ms``, and ``ask`` queries the state."""
 
     def __init__(self, machine: Shop | None = None) -> None:
         self.store = MemoryStateStore()
@@ -42,7 +42,7 @@ class ShopUnderTest:
         return answer.session
 
     def wait(self, ms: int) -> None:
-        """Log time goes on; a client that was away for long comes back with a new session."""
+        """Advance log time. After a long wait, the client continues in a new session."""
         self.now_ms += ms
         if ms > HOUR_MS:
             self.session = self.open_session()
@@ -74,7 +74,7 @@ class ShopUnderTest:
         return answer
 
     def stock(self, sku: str) -> tuple[int, int, int]:
-        """On hand, reserved, sold."""
+        """Return a product's units as (on hand, reserved, sold)."""
         product = self.product(sku)
         return product.on_hand, product.reserved, product.sold
 
@@ -85,7 +85,7 @@ class ShopUnderTest:
 
 
 def stocked_shop() -> ShopUnderTest:
-    """Two products of ten pieces each, tea at 2.50 and a pot at 19.99 dollars, and the customer ann."""
+    """Return a shop with the customer ann and ten units each of tea (2.50 USD) and a pot (19.99 USD)."""
     shop = ShopUnderTest()
     for sku, price in (("tea", 250), ("pot", 1_999)):
         shop.do(PutProduct(sku, sku.title(), price, "USD", f"https://shop.example/{sku}.jpg"))

@@ -219,4 +219,4 @@ async def test_one_endpoint_leads_to_every_replica() -> None:
         nodes[3].mood = "hangs_up"
         found, silent = await all_replicas([nodes[0].address], 5.0)
     assert [(replica.name, replica.address) for replica in found] == [(node.name, node.address) for node in nodes[:2]]
-    assert silent == {nodes[3].address: "n4 does not answer; `replog status` says why"}
+    assert silent == {nodes[3].address: "n4 does not answer; run `replog status`"}

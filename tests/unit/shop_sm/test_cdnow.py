@@ -105,7 +105,7 @@ def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> 
     [
         (b"\xef\xbb\xbf00001 19970101  1   11.77\r\n", "begins with a byte order mark"),
         ("00001 19970101  1   11.77".encode("utf-16"), "begins with a byte order mark"),
-        (b"00001 19970101  1   11.77\n00001 19970101\xa01 11.77\n", "line 2 has a byte that is no ASCII text: 0xa0"),
+        (b"00001 19970101  1   11.77\n00001 19970101\xa01 11.77\n", "line 2 contains a non-ASCII byte: 0xa0"),
     ],
 )
 def test_a_file_that_is_no_plain_text_is_named_by_what_it_is(tmp_path: Path, data: bytes, words: str) -> None:

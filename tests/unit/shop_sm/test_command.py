@@ -18,7 +18,7 @@ from replog.cli_kit.console import shown
 from shop_sm.cli.app import GROUPS, WORDS, build_app
 from shop_sm.client import ShopClient
 from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
-from shop_sm.model.validation import one_name
+from shop_sm.model.validation import normalize_name
 from shop_sm.queries import LoginQuery
 
 from .memory_log import MemoryLog
@@ -203,7 +203,7 @@ HOSTILE = ["[/]", "[bold]x[/bold]", "\x1b[2Jgone", "a\nb", ":tea:", "\u202eevil"
 def test_names_are_printed_as_they_are(shop: Shop, name: str) -> None:
     """A name that looks like markup, a colour or a line of its own is shown, in every list and sentence."""
     assert shop("product", "put", "tea", f"--name={name}", "--price", "2.50").code == 0
-    person = one_name(name)
+    person = normalize_name(name)
     assert shop("customer", "add", "c-1", f"--name={name}").out.strip() == f"c-1 is registered as {shown(person)}"
     assert shop("customer", "show", f"--name={name}").code == 0
     for called, *words in (
@@ -258,7 +258,7 @@ def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
     shop("order", "cancel", "o-1")
     paid = shop("order", "pay", "o-1", "--reference", "p-1")
     assert (paid.code, paid.out) == (ExitCode.REFUSED, "")
-    assert "was over when payment p-1 came; it is recorded, and its refund is due" in paid.err
+    assert "was closed when payment p-1 came; it is recorded, and a refund is due" in paid.err
     assert "too late p-1" in shop("order", "show", "o-1").out
     assert "5.00 USD" in shop("totals").out
     shop("order", "place", "o-2", "--customer", "c-1", "tea-250=2")
@@ -272,7 +272,7 @@ def test_a_price_is_one_of_its_currency(shop: Shop) -> None:
     assert "500 XOF" in shop("product", "list").out
     for currency in ("XYZ", "usd", "[/]"):
         told = shop("product", "put", "pot", "--name", "Pot", "--price", "500", "--currency", currency)
-        assert (told.code, "is no currency of ISO 4217" in told.err) == (ExitCode.USAGE, True)
+        assert (told.code, "is not an ISO 4217 currency code" in told.err) == (ExitCode.USAGE, True)
 
 
 def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
@@ -300,7 +300,7 @@ def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
 def test_a_product_has_a_name_that_can_be_seen(shop: Shop, name: str) -> None:
     """Nobody could click on another one."""
     done = shop("product", "put", "tea", f"--name={name}", "--price", "1")
-    assert (done.code, "nothing to see" in done.err) == (ExitCode.USAGE, True)
+    assert (done.code, "at least one visible character" in done.err) == (ExitCode.USAGE, True)
 
 
 def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
@@ -399,11 +399,13 @@ def test_a_refund_is_of_all_that_is_owed(shop: Shop, log: MemoryLog) -> None:
     ]
     told = shop("order", "refund", "o-1", "--amount", "2.50")
     assert (told.code, "`shop order refund o-1 --for part --amount 2.50`" in told.err) == (ExitCode.USAGE, True)
-    assert shop("order", "refund", "o-1", "--for", "part", "--amount", "2.50").out.startswith("o-1: 2.50 went back at ")
+    assert shop("order", "refund", "o-1", "--for", "part", "--amount", "2.50").out.startswith(
+        "o-1: 2.50 was refunded at "
+    )
     assert [one["owed_minor"] for one in shop("order", "list", "--owed", "--json").fields["orders"]] == [250]
     for order, owed in (("o-1", "5.00"), ("o-2", "7.50")):
         assert shop("order", "cancel", order).code == 0
-        assert shop("order", "refund", order, "--amount", owed).out.startswith(f"{order}: {owed} went back at ")
+        assert shop("order", "refund", order, "--amount", owed).out.startswith(f"{order}: {owed} was refunded at ")
     assert shop("totals", "--json").fields["currencies"][0]["refund_due_minor"] == 0
 
 
@@ -497,7 +499,7 @@ def test_a_payment_that_comes_twice_says_that_its_order_was_cancelled(shop: Shop
     [
         (("stock", "adjust", "tea-250", "5", "--reference", "d-1"), "needs a new reference"),
         (("customer", "add", "c-1", "--name", "Bob"), "needs a new id"),
-        (("customer", "add", "c-2", "--name", "Ann"), "tells them apart"),
+        (("customer", "add", "c-2", "--name", "Ann"), "choose a different name"),
     ],
 )
 def test_what_was_done_otherwise_before_is_told_with_a_way_on(shop: Shop, words: tuple[str, ...], step: str) -> None:
@@ -516,6 +518,6 @@ def test_what_the_card_paid_goes_back_by_itself(shop: Shop, log: MemoryLog) -> N
     log.shop.do(CancelLines("o-1", "part", [Wanted("tea-250", 1)]))
     for _ in range(2):
         told = shop("order", "refund", "o-1", "--amount", "7.50")
-        assert (told.code, "by themselves" in told.err) == (ExitCode.USAGE, True)
+        assert (told.code, "refund it automatically" in told.err) == (ExitCode.USAGE, True)
         shop("order", "cancel", "o-1")
-    assert shop("order", "refund", "o-1", "--amount", "7.50", "--by-hand").out.startswith("o-1: 7.50 went back at ")
+    assert shop("order", "refund", "o-1", "--amount", "7.50", "--by-hand").out.startswith("o-1: 7.50 was refunded at ")

@@ -10,21 +10,21 @@ import sys
 import attrs
 import pytest
 
-from shop_sm.cli.demo import Outcome, Shown
+from shop_sm.cli.demo import Outcome, ReplicaSummary
 from shop_sm.tools.cdnow import KnownTotals, read_purchases, sample_file, totals_of
 
 KNOWN = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=24_409_194)
 DEADLINE_S = 120
 
 
-def shown(node: str, *, slot: int = 40, digest: str = "a1", totals: KnownTotals = KNOWN) -> Shown:
-    return Shown(node, slot, digest, totals)
+def shown(node: str, *, slot: int = 40, digest: str = "a1", totals: KnownTotals = KNOWN) -> ReplicaSummary:
+    return ReplicaSummary(node, slot, digest, totals)
 
 
 ONE, TWO, THREE = (shown(node) for node in ("n1", "n2", "n3"))
 
 
-def outcome_of(*replicas: Shown) -> Outcome:
+def outcome_of(*replicas: ReplicaSummary) -> Outcome:
     return Outcome(KNOWN, list(replicas), [120.0], orders_per_s=5_000.4, seconds=1.5)
 
 
@@ -85,7 +85,7 @@ def test_an_outcome_is_right_if_all_replicas_show_what_is_known() -> None:
     ids=["another digest", "another slot", "a cent short", "an order twice", "a replica missing", "none"],
 )
 def test_an_outcome_with_anything_amiss_is_wrong(
-    replicas: tuple[Shown, ...], capsys: pytest.CaptureFixture[str]
+    replicas: tuple[ReplicaSummary, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """One replica that differs in anything is enough, and both outputs say so."""
     outcome = outcome_of(*replicas)

@@ -40,11 +40,11 @@ def test_every_currency_is_of_the_table() -> None:
 @pytest.mark.parametrize("text", ["", "1,00", "1.005", "-1", "one", "1.", ".5", "1e3", "\u0661", "1.\u0661"])
 def test_what_is_no_amount_is_refused(text: str) -> None:
     """Nothing is rounded or guessed."""
-    with pytest.raises(ValueError, match="is no amount"):
+    with pytest.raises(ValueError, match="is not a valid amount"):
         parse_money(text, "USD")
 
 
 def test_more_than_a_command_can_hold_is_refused() -> None:
     """A key that was held down is a mistake of the person, not of the program."""
-    with pytest.raises(ValueError, match="more money than there is"):
+    with pytest.raises(ValueError, match="is too large"):
         parse_money("9" * 18, "USD")

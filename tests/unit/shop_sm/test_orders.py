@@ -238,7 +238,7 @@ def test_a_second_payment_of_an_order_leaves_no_trace_and_says_so() -> None:
     refused = shop.do(PayOrder("o-1", 2_499, "USD", "payment-2"))
     assert list(shop.store.scan(b"", None)) == before
     assert "payment-1" in str(refused)
-    assert "is not recorded, so let its money go back" in str(refused)
+    assert "is not recorded, so refund it" in str(refused)
     shop.do(PlaceOrder("o-2", "ann", TWO_TEAS.lines))
     assert isinstance(shop.do(PayOrder("o-2", 2_499, "USD", "payment-2")), OrderAdvanced)
     assert shop.violations() == []

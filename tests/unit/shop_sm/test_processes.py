@@ -127,7 +127,7 @@ async def test_an_audit_of_a_shop_that_loses_stock_ends_with_1() -> None:
             await client.register_customer("ann", "Ann")
             await client.place_order("o-1", "ann", [("tea", 2)])
             await client.pay_order("o-1", 500, "USD", "payment-1")
-            assert (await audit_all(cluster.endpoints, 10.0)).is_sound
+            assert (await audit_all(cluster.endpoints, 10.0)).is_consistent
             await client.run_batch([ShipOrder("o-1")])
         code, fields = await run_shop(cluster, "audit")
         assert (code, fields["ok"]) == (1, False)

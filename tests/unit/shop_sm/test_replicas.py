@@ -17,7 +17,7 @@ from replog.state_machine import StateView
 from shop_sm import Shop, ShopClient, commands, replicas
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.queries import CommandsQuery, decode_query
-from shop_sm.replicas import CheckedLog, Survey, look_at_replicas, wait_for_replicas
+from shop_sm.replicas import CheckedLog, Survey, survey_replicas, wait_for_replicas
 from tests.unit.node.stage import DEADLINE_S, eventually, stage
 
 WRITTEN = Path(__file__).with_name("commands.txt")
@@ -56,10 +56,10 @@ async def test_nothing_is_sent_while_a_replica_is_older(
         cluster.client(1) as log,
         trio.open_nursery() as nursery,
     ):
-        assert await look_at_replicas(log, DEADLINE_S) == Survey(("n2", "n3"), ())
+        assert await survey_replicas(log, DEADLINE_S) == Survey(("n2", "n3"), ())
         shop = ShopClient(CheckedLog(log))
         assert (await shop.totals()).currencies == []
-        with pytest.raises(Refused, match="runs on n2, n3; update all replicas first"):
+        with pytest.raises(Refused, match="runs on n2, n3; upgrade all replicas first"):
             await shop.register_customer("c-1", "Ann")
 
         nursery.start_soon(wait_for_replicas, log)
@@ -82,7 +82,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
     """It may be an older one that goes on a second later; one that hangs for long is as good as down."""
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     monkeypatch.setattr(replicas, "ANSWERED_WITHIN_S", DEADLINE_S)
-    monkeypatch.setattr(replicas, "HANGING_LOOKS", 2)
+    monkeypatch.setattr(replicas, "HANGING_POLLS_MAX", 2)
     async with stage(tmp_path, machine=lambda _number: Shop()) as cluster, cluster.client(1) as log:
         await cluster[3].stop()
         host, port = cluster[3].address.rsplit(":", 1)
@@ -93,7 +93,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
 
         monkeypatch.setattr("replog.ask_status", ask_briefly_if_hung)
         async with hung:
-            found = await look_at_replicas(log, 4 * DEADLINE_S)
+            found = await survey_replicas(log, 4 * DEADLINE_S)
             assert found == Survey((), ("n3",), ("n3",))
             await wait_for_replicas(log)
     assert "waiting to begin: n3 accepts connections but does not answer" in caplog.text
@@ -103,7 +103,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
 async def test_another_clusters_node_is_no_older_replica(tmp_path: Path) -> None:
     """It may have the address of a member that is gone for good."""
     async with stage(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
-        assert (await look_at_replicas(log, DEADLINE_S)).older == ("n1", "n2", "n3")
+        assert (await survey_replicas(log, DEADLINE_S)).older == ("n1", "n2", "n3")
         of_another = attrs.evolve(await log.status(), cluster_id="00" * 16)
         with patch.object(log, "status", AsyncMock(return_value=of_another)):
-            assert await look_at_replicas(log, DEADLINE_S) == Survey((), ("n1", "n2", "n3"))
+            assert await survey_replicas(log, DEADLINE_S) == Survey((), ("n1", "n2", "n3"))

@@ -88,10 +88,10 @@ class Shop(StateMachine):
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
-        moment = load_context(state, command.time_ms)
-        expire_orders(state, moment, EXPIRED_PER_COMMAND_MAX)
-        result = run(state, wanted, moment)
-        moment.save(state)
+        context = load_context(state, command.time_ms)
+        expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
+        result = run(state, wanted, context)
+        context.save(state)
         return encode_result(result)
 
     def query(self, view: StateView, request: bytes) -> bytes:
@@ -102,48 +102,48 @@ class Shop(StateMachine):
         return find_violations(view)
 
 
-def run(state: State, command: Command, moment: CommandContext) -> Result:
+def run(state: State, command: Command, context: CommandContext) -> Result:
     if isinstance(command, Batch):
-        return run_batch(state, command, moment)
+        return run_batch(state, command, context)
     if isinstance(command, Once):
-        return run_once(state, command, moment, run_single)
-    return run_single(state, command, moment)
+        return run_once(state, command, context, run_single)
+    return run_single(state, command, context)
 
 
-def run_batch(state: State, batch: Batch, moment: CommandContext) -> Result:
+def run_batch(state: State, batch: Batch, context: CommandContext) -> Result:
     if not 0 < len(batch.commands) <= BATCH_COMMANDS_MAX:
         return InvalidField("commands", f"a batch holds 1 to {BATCH_COMMANDS_MAX}")
-    return BatchDone([run_single(state, command, moment) for command in batch.commands])
+    return BatchDone([run_single(state, command, context) for command in batch.commands])
 
 
-def run_single(state: State, command: SingleCommand, moment: CommandContext) -> SingleResult:
+def run_single(state: State, command: SingleCommand, context: CommandContext) -> SingleResult:
     match command:
         case PlaceOrder():
-            return orders.place_order(state, command, moment)
+            return orders.place_order(state, command, context)
         case PayOrder():
-            return orders.pay_order(state, command, moment)
+            return orders.pay_order(state, command, context)
         case TryPayment():
             return orders.try_payment(state, command)
         case ShipOrder(order=order, units=units):
-            return orders.advance_order(state, order, Action.SHIP, moment, units)
+            return orders.advance_order(state, order, Action.SHIP, context, units)
         case DeliverOrder(order=order):
-            return orders.advance_order(state, order, Action.DELIVER, moment)
+            return orders.advance_order(state, order, Action.DELIVER, context)
         case CancelOrder(order=order):
-            return orders.advance_order(state, order, Action.CANCEL, moment)
+            return orders.advance_order(state, order, Action.CANCEL, context)
         case RefundOrder(order=order):
-            return orders.advance_order(state, order, Action.REFUND, moment)
+            return orders.advance_order(state, order, Action.REFUND, context)
         case PutProduct():
-            return catalogue.put_product(state, command, moment)
+            return catalogue.put_product(state, command, context)
         case WithdrawProduct():
-            return catalogue.withdraw_product(state, command, moment)
+            return catalogue.withdraw_product(state, command, context)
         case AdjustStock():
-            return catalogue.adjust_stock(state, command, moment)
+            return catalogue.adjust_stock(state, command, context)
         case RegisterCustomer():
-            return catalogue.register_customer(state, command, moment)
+            return catalogue.register_customer(state, command, context)
         case ExpireOrders(orders_max=orders_max):
-            return expire(state, orders_max, moment)
+            return expire(state, orders_max, context)
         case CheckOut():
-            return checkout.check_out(state, command, moment)
+            return checkout.check_out(state, command, context)
         case SetCart():
             return checkout.set_cart(state, command)
         case FillCart():
@@ -151,37 +151,37 @@ def run_single(state: State, command: SingleCommand, moment: CommandContext) -> 
         case SetTerms():
             return checkout.set_terms(state, command)
         case CancelLines() | ReturnLines():
-            return cancellations.cancel_lines(state, command, moment)
+            return cancellations.cancel_lines(state, command, context)
         case RefundLines():
-            return cancellations.refund_lines(state, command, moment)
+            return cancellations.refund_lines(state, command, context)
         case SignUp():
-            return accounts.sign_up(state, command, moment)
+            return accounts.sign_up(state, command, context)
         case ChangeLogin():
             return accounts.change_login(state, command)
         case ChangeProduct():
-            return catalogue.change_product(state, command, moment)
+            return catalogue.change_product(state, command, context)
         case MarkRead():
-            return mark_read(state, command, moment)
+            return mark_read(state, command, context)
         case OpenFeed():
-            moment.next_event = moment.next_event or 1
-            return FeedOpened(moment.next_event)
+            context.next_event = context.next_event or 1
+            return FeedOpened(context.next_event)
         case _:
             assert_never(command)
 
 
-def mark_read(state: State, command: MarkRead, moment: CommandContext) -> SingleResult:
+def mark_read(state: State, command: MarkRead, context: CommandContext) -> SingleResult:
     if not is_identifier(command.reader):
         return identifier_refusal("reader")
     key = keys.READER + command.reader.encode()
     before = int.from_bytes(state.get(key, b""), "big")
-    if not before < command.event < moment.next_event:
+    if not before < command.event < context.next_event:
         return ReadMarked(command.reader, before)
     state.put(key, keys.due(command.event))
     return ReadMarked(command.reader, command.event)
 
 
-def expire(state: State, orders_max: int, moment: CommandContext) -> SingleResult:
+def expire(state: State, orders_max: int, context: CommandContext) -> SingleResult:
     if not 0 < orders_max <= SWEEP_MAX:
         return InvalidField("orders_max", f"must be 1 to {SWEEP_MAX}")
-    count = expire_orders(state, moment, orders_max)
-    return OrdersExpired(count, is_more=moment.next_due <= keys.due(moment.now_ms))
+    count = expire_orders(state, context, orders_max)
+    return OrdersExpired(count, is_more=context.next_due <= keys.due(context.now_ms))

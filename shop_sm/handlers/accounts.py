@@ -14,12 +14,12 @@ from shop_sm.results import CustomerRegistered, InvalidField, SingleResult, Unkn
 from .catalogue import register_customer
 
 
-def sign_up(state: State, command: SignUp, moment: CommandContext) -> SingleResult:
+def sign_up(state: State, command: SignUp, context: CommandContext) -> SingleResult:
     """Register a customer with a password hash. If the customer already has a login, it is left unchanged."""
     refusal = check_hash(command.password_hash)
     if refusal is not None:
         return refusal
-    result = register_customer(state, RegisterCustomer(command.customer, command.name), moment)
+    result = register_customer(state, RegisterCustomer(command.customer, command.name), context)
     if isinstance(result, CustomerRegistered):
         key = keys.LOGIN + command.customer.encode()
         if state.get(key) is None:

@@ -36,7 +36,7 @@ NOT_SHIPPED = (Status.PLACED, Status.PAID)
 SHIPPED_OR_DELIVERED = (Status.SHIPPED, Status.DELIVERED)
 
 
-def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: CommandContext) -> SingleResult:
+def cancel_lines(state: State, command: CancelLines | ReturnLines, context: CommandContext) -> SingleResult:
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     if not 0 < len(command.lines) <= LINES_MAX:
@@ -63,7 +63,7 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, moment: Comma
         return InvalidField("lines", "cancel more than is left of the order")
     if not (any(left) or is_return):
         return InvalidField("lines", "leave nothing of the order; cancel the whole of it")
-    return reduce_order(state, command, order, units, left, moment)
+    return reduce_order(state, command, order, units, left, context)
 
 
 def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
@@ -102,7 +102,7 @@ def reduce_order(
     order: Order,
     units: list[int],
     left: list[int],
-    moment: CommandContext,
+    context: CommandContext,
 ) -> SingleResult:
     """Return the cancelled units to stock, lower the order's total and, if it was paid, record the refund due."""
     order = order if isinstance(order, ChargedOrder) else records.as_record(ChargedOrder, order)
@@ -121,12 +121,12 @@ def reduce_order(
     else:
         day.reserved_units -= sum(units)
     state.put(keys.day_key_of(order.position), records.encode(day))
-    done = Cancellation(command.reference, units, value_minor, total_minor, moment.now_ms, is_owed=is_paid)
+    done = Cancellation(command.reference, units, value_minor, total_minor, context.now_ms, is_owed=is_paid)
     order.cancellations.append(done)
     order.total_minor = total_minor
     order.units = sum(left)
     state.put(keys.ORDER + command.order.encode(), records.encode(order))
-    moment.emit(state, "order.reduced", command.order, order.customer)
+    context.emit(state, "order.reduced", command.order, order.customer)
     return cancelled(command, done)
 
 
@@ -134,7 +134,7 @@ def cancelled(command: CancelLines | ReturnLines, done: Cancellation) -> LinesCa
     return LinesCancelled(command.order, done.reference, done.value_minor, done.total_minor, done.is_owed, done.at_ms)
 
 
-def refund_lines(state: State, command: RefundLines, moment: CommandContext) -> SingleResult:
+def refund_lines(state: State, command: RefundLines, context: CommandContext) -> SingleResult:
     order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
@@ -145,7 +145,7 @@ def refund_lines(state: State, command: RefundLines, moment: CommandContext) -> 
         day = orders.day_of(state, order)
         day.refund_due_minor -= done.value_minor
         state.put(keys.day_key_of(order.position), records.encode(day))
-        done.refunded_ms = max(moment.now_ms, 1)
+        done.refunded_ms = max(context.now_ms, 1)
         state.put(keys.ORDER + command.order.encode(), records.encode(order))
-        moment.emit(state, "order.part_refunded", command.order, order.customer)
+        context.emit(state, "order.part_refunded", command.order, order.customer)
     return LinesRefunded(command.order, done.reference, done.value_minor, done.refunded_ms)

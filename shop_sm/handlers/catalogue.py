@@ -25,7 +25,7 @@ from shop_sm.results import (
 )
 
 
-def put_product(state: State, command: PutProduct, moment: CommandContext) -> SingleResult:
+def put_product(state: State, command: PutProduct, context: CommandContext) -> SingleResult:
     refusal = check_product(command)
     if refusal is not None:
         return refusal
@@ -45,16 +45,16 @@ def put_product(state: State, command: PutProduct, moment: CommandContext) -> Si
         product.is_withdrawn = product.is_withdrawn and command.keeps_withdrawn
         product.revision += 1
     state.put(key, records.encode(product))
-    moment.emit(state, "product.changed", command.sku)
+    context.emit(state, "product.changed", command.sku)
     return ProductStored(command.sku, product.revision)
 
 
-def change_product(state: State, command: ChangeProduct, moment: CommandContext) -> SingleResult:
+def change_product(state: State, command: ChangeProduct, context: CommandContext) -> SingleResult:
     """Update a product if its revision matches. Identical content also succeeds, so a retry is not a conflict."""
     product = find_product(state, command.product.sku)
     revision = 0 if product is None else product.revision
     if revision == command.revision or (product is not None and is_same_product(product, command.product)):
-        return put_product(state, command.product, moment)
+        return put_product(state, command.product, context)
     return ProductChanged(short(command.product.sku), revision)
 
 
@@ -77,7 +77,7 @@ def is_same_product(product: Product, command: PutProduct) -> bool:
     ) == (command.name, command.picture_url, command.price_minor, command.currency)
 
 
-def withdraw_product(state: State, command: WithdrawProduct, moment: CommandContext) -> SingleResult:
+def withdraw_product(state: State, command: WithdrawProduct, context: CommandContext) -> SingleResult:
     product = find_product(state, command.sku)
     if product is None:
         return UnknownSku(short(command.sku))
@@ -87,11 +87,11 @@ def withdraw_product(state: State, command: WithdrawProduct, moment: CommandCont
         product.is_withdrawn = True
         product.revision += 1
         state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
-        moment.emit(state, "product.withdrawn", command.sku)
+        context.emit(state, "product.withdrawn", command.sku)
     return ProductStored(command.sku, product.revision)
 
 
-def adjust_stock(state: State, command: AdjustStock, moment: CommandContext) -> SingleResult:
+def adjust_stock(state: State, command: AdjustStock, context: CommandContext) -> SingleResult:
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     if not 0 < abs(command.delta) <= ADJUSTMENT_MAX:
@@ -111,9 +111,9 @@ def adjust_stock(state: State, command: AdjustStock, moment: CommandContext) -> 
         return AmountTooLarge(f"units received of {command.sku}", RECEIVED_MAX)
     product.on_hand += command.delta
     product.received += command.delta
-    state.put(key, records.encode(new_adjustment(command, product.on_hand, moment.now_ms)))
+    state.put(key, records.encode(new_adjustment(command, product.on_hand, context.now_ms)))
     state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
-    moment.emit(state, "stock.adjusted", command.sku)
+    context.emit(state, "stock.adjusted", command.sku)
     return StockAdjusted(command.sku, product.on_hand)
 
 
@@ -129,7 +129,7 @@ def repeat_adjustment(command: AdjustStock, booked: Adjustment) -> SingleResult:
     return AdjustmentDiffers(command.sku, command.reference, booked.delta)
 
 
-def register_customer(state: State, command: RegisterCustomer, moment: CommandContext) -> SingleResult:
+def register_customer(state: State, command: RegisterCustomer, context: CommandContext) -> SingleResult:
     if not is_identifier(command.customer):
         return identifier_refusal("customer")
     refusal = check_name(command.name)
@@ -143,10 +143,10 @@ def register_customer(state: State, command: RegisterCustomer, moment: CommandCo
     name_key = keys.NAME + command.name.encode()
     if state.get(name_key) is not None:
         return NameTaken(command.name)
-    state.put(key, records.encode(Customer(command.name, moment.now_ms)))
+    state.put(key, records.encode(Customer(command.name, context.now_ms)))
     state.put(name_key, command.customer.encode())
     count(state, customers=1)
-    moment.emit(state, "customer.registered", command.customer, command.customer)
+    context.emit(state, "customer.registered", command.customer, command.customer)
     return CustomerRegistered(command.customer)
 
 

@@ -82,7 +82,7 @@ def set_terms(state: State, command: SetTerms) -> SingleResult:
     return TermsSet(command.currency)
 
 
-def check_out(state: State, command: CheckOut, moment: CommandContext) -> SingleResult:
+def check_out(state: State, command: CheckOut, context: CommandContext) -> SingleResult:
     """Place an order with tax and shipping added, and empty the cart that it came from."""
     plain = PlaceOrder(command.order, command.customer, command.lines, 0, command.pay_within_ms)
     if not is_identifier(command.order):
@@ -115,7 +115,7 @@ def check_out(state: State, command: CheckOut, moment: CommandContext) -> Single
     refusal = changed_product(command, basket)
     if refusal is not None:
         return refusal
-    order = orders.new_order(plain, basket, moment)
+    order = orders.new_order(plain, basket, context)
     is_large = command.keeps_terms and shipping_minor < terms.shipping_minor
     if terms.tax_ppm or shipping_minor or command.ship_to or is_large or command.keeps_names:
         kind = NamedOrder if command.keeps_names else LargeOrder if is_large else ChargedOrder
@@ -126,7 +126,7 @@ def check_out(state: State, command: CheckOut, moment: CommandContext) -> Single
             order.free_from_minor, order.full_shipping_minor = terms.free_from_minor, terms.shipping_minor
         if isinstance(order, NamedOrder):
             order.names = [product.name for product in basket.products.values()]
-    result = orders.enter_order(state, command.order, order, basket, moment)
+    result = orders.enter_order(state, command.order, order, basket, context)
     if command.cart:
         empty_cart(state, command)
     return result

@@ -15,17 +15,17 @@ from shop_sm.order_status import Status
 from .orders import find_order, move
 
 
-def expire_orders(state: State, moment: CommandContext, orders_max: int) -> int:
+def expire_orders(state: State, context: CommandContext, orders_max: int) -> int:
     """Expire up to ``orders_max`` overdue orders and return how many were expired."""
-    now = keys.due(moment.now_ms)
-    if moment.next_due > now:
+    now = keys.due(context.now_ms)
+    if context.next_due > now:
         return 0
-    overdue, next_due = due_orders(state, moment.next_due, now, orders_max)
+    overdue, next_due = due_orders(state, context.next_due, now, orders_max)
     for order_id in overdue:
         order = find_order(state, order_id)
         if order is not None:
-            move(state, order_id, order, Status.EXPIRED, moment)
-    moment.next_due = next_due
+            move(state, order_id, order, Status.EXPIRED, context)
+    context.next_due = next_due
     return len(overdue)
 
 

@@ -58,40 +58,40 @@ def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
         command = decode_command(payload)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return
-    moment = load_context(state, time_ms)
-    expire_orders(state, moment, EXPIRED_PER_COMMAND_MAX)
+    context = load_context(state, time_ms)
+    expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
     if not isinstance(command, Batch):
-        _run(state, command, moment)
+        _run(state, command, context)
     elif len(command.commands) <= BATCH_COMMANDS_MAX:
         for single in command.commands:
-            _run(state, single, moment)
-    moment.save(state)
+            _run(state, single, context)
+    context.save(state)
 
 
-def _run(state: State, command: Command, moment: CommandContext) -> None:
+def _run(state: State, command: Command, context: CommandContext) -> None:
     match command:
         case PlaceOrder():
-            _place_order(state, command, moment)
+            _place_order(state, command, context)
         case PayOrder():
-            _pay_order(state, command, moment)
+            _pay_order(state, command, context)
         case ShipOrder():
-            orders.advance_order(state, command.order, Action.SHIP, moment)
+            orders.advance_order(state, command.order, Action.SHIP, context)
         case DeliverOrder():
-            orders.advance_order(state, command.order, Action.DELIVER, moment)
+            orders.advance_order(state, command.order, Action.DELIVER, context)
         case CancelOrder():
-            orders.advance_order(state, command.order, Action.CANCEL, moment)
+            orders.advance_order(state, command.order, Action.CANCEL, context)
         case RefundOrder():
-            orders.advance_order(state, command.order, Action.REFUND, moment)
+            orders.advance_order(state, command.order, Action.REFUND, context)
         case PutProduct():
             _put_product(state, command)
         case WithdrawProduct():
-            catalogue.withdraw_product(state, command, moment)
+            catalogue.withdraw_product(state, command, context)
         case AdjustStock():
-            _adjust_stock(state, command, moment)
+            _adjust_stock(state, command, context)
         case RegisterCustomer():
-            _register_customer(state, command, moment)
+            _register_customer(state, command, context)
         case ExpireOrders() if 0 < command.orders_max <= SWEEP_MAX:
-            expire_orders(state, moment, command.orders_max)
+            expire_orders(state, context, command.orders_max)
 
 
 def _is_identifier(text: str) -> bool:
@@ -102,27 +102,27 @@ def _is_currency(text: str) -> bool:
     return len(text) == 3 and text.isascii() and text.isalpha() and text.isupper()
 
 
-def _place_order(state: State, command: PlaceOrder, moment: CommandContext) -> None:
+def _place_order(state: State, command: PlaceOrder, context: CommandContext) -> None:
     if not _is_identifier(command.order) or orders.find_order(state, command.order) is not None:
         return
     if orders.check_order(state, command) is not None:
         return
     basket = orders.fill_basket(state, command.lines)
     if isinstance(basket, orders.Basket):
-        orders.enter_order(state, command.order, orders.new_order(command, basket, moment), basket, moment)
+        orders.enter_order(state, command.order, orders.new_order(command, basket, context), basket, context)
 
 
-def _pay_order(state: State, command: PayOrder, moment: CommandContext) -> None:
+def _pay_order(state: State, command: PayOrder, context: CommandContext) -> None:
     order = orders.find_order(state, command.order)
     if not _is_identifier(command.reference) or order is None or order.status is not Status.PLACED:
         return
     if (command.amount_minor, command.currency) != (order.total_minor, keys.currency_of(order.position)):
         return
-    if moment.now_ms >= order.placed_ms + order.pay_within_ms:
-        orders.move(state, command.order, order, Status.EXPIRED, moment)
+    if context.now_ms >= order.placed_ms + order.pay_within_ms:
+        orders.move(state, command.order, order, Status.EXPIRED, context)
     elif orders.money_of_day(state, order) + order.total_minor <= DAY_MINOR_MAX:
-        order.payment, order.paid_ms = command.reference, moment.now_ms
-        orders.move(state, command.order, order, Status.PAID, moment)
+        order.payment, order.paid_ms = command.reference, context.now_ms
+        orders.move(state, command.order, order, Status.PAID, context)
 
 
 def _put_product(state: State, command: PutProduct) -> None:
@@ -147,7 +147,7 @@ def _put_product(state: State, command: PutProduct) -> None:
     state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
 
 
-def _adjust_stock(state: State, command: AdjustStock, moment: CommandContext) -> None:
+def _adjust_stock(state: State, command: AdjustStock, context: CommandContext) -> None:
     product = catalogue.find_product(state, command.sku)
     if not _is_identifier(command.reference) or not 0 < abs(command.delta) <= ADJUSTMENT_MAX or product is None:
         return
@@ -155,15 +155,15 @@ def _adjust_stock(state: State, command: AdjustStock, moment: CommandContext) ->
     product.on_hand += command.delta
     product.received += command.delta
     if state.get(key) is None and product.on_hand >= 0 and product.received <= RECEIVED_MAX:
-        state.put(key, records.encode(Adjustment(command.delta, product.on_hand, moment.now_ms)))
+        state.put(key, records.encode(Adjustment(command.delta, product.on_hand, context.now_ms)))
         state.put(keys.PRODUCT + command.sku.encode(), records.encode(product))
 
 
-def _register_customer(state: State, command: RegisterCustomer, moment: CommandContext) -> None:
+def _register_customer(state: State, command: RegisterCustomer, context: CommandContext) -> None:
     if not _is_identifier(command.customer) or check_name(command.name) is not None:
         return
     key, name_key = keys.CUSTOMER + command.customer.encode(), keys.NAME + command.name.encode()
     if state.get(key) is None and state.get(name_key) is None:
-        state.put(key, records.encode(Customer(command.name, moment.now_ms)))
+        state.put(key, records.encode(Customer(command.name, context.now_ms)))
         state.put(name_key, command.customer.encode())
         catalogue.count(state, customers=1)

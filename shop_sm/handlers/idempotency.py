@@ -20,7 +20,7 @@ REQUEST_BYTES = 16
 def run_once(
     state: State,
     once: Once,
-    moment: CommandContext,
+    context: CommandContext,
     run: Callable[[State, SingleCommand, CommandContext], SingleResult],
 ) -> Result:
     """Return the cached result for the idempotency key, or call ``run`` and cache its result."""
@@ -34,26 +34,26 @@ def run_once(
     stored = state.get(key)
     if stored is not None:
         cached = records.decode_reply(stored)
-        if moment.now_ms < cached.until_ms:
+        if context.now_ms < cached.until_ms:
             return decode(cached.reply) if cached.request == once.request else KeyReused(once.key)
         delete_reply(state, key, cached.until_ms)
-    if moment.next_forgotten <= keys.due(moment.now_ms):
-        delete_expired_replies(state, moment)
-    result = run(state, once.command, moment)
-    until_ms = moment.now_ms + REPLY_KEPT_MS
+    if context.next_forgotten <= keys.due(context.now_ms):
+        delete_expired_replies(state, context)
+    result = run(state, once.command, context)
+    until_ms = context.now_ms + REPLY_KEPT_MS
     state.put(key, records.encode(CachedReply(once.request, encode_result(result), until_ms)))
     until = keys.due(until_ms)
     state.put(keys.REPLY_UNTIL + until + key[1:], b"")
-    moment.next_forgotten = min(moment.next_forgotten, until)
+    context.next_forgotten = min(context.next_forgotten, until)
     return result
 
 
-def delete_expired_replies(state: State, moment: CommandContext) -> None:
+def delete_expired_replies(state: State, context: CommandContext) -> None:
     """Delete the oldest expired replies. Each new reply deletes up to two, so expired ones never accumulate."""
-    now = keys.due(moment.now_ms)
+    now = keys.due(context.now_ms)
     over: list[bytes] = []
     next_forgotten = keys.NEVER_DUE
-    for key, _ in state.scan(keys.REPLY_UNTIL, start=keys.REPLY_UNTIL + moment.next_forgotten):
+    for key, _ in state.scan(keys.REPLY_UNTIL, start=keys.REPLY_UNTIL + context.next_forgotten):
         until = key[1 : 1 + keys.DUE_BYTES]
         if until > now or len(over) == REPLIES_FORGOTTEN_PER_COMMAND_MAX:
             next_forgotten = until
@@ -62,7 +62,7 @@ def delete_expired_replies(state: State, moment: CommandContext) -> None:
     for key in over:
         state.delete(key)
         state.delete(keys.REPLY + key[1 + keys.DUE_BYTES :])
-    moment.next_forgotten = next_forgotten
+    context.next_forgotten = next_forgotten
 
 
 def delete_reply(state: State, key: bytes, until_ms: int) -> None:

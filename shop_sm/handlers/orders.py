@@ -78,7 +78,7 @@ class Basket(msgspec.Struct, gc=False):
     currency: str
 
 
-def place_order(state: State, command: PlaceOrder, moment: CommandContext) -> SingleResult:
+def place_order(state: State, command: PlaceOrder, context: CommandContext) -> SingleResult:
     if not is_identifier(command.order):
         return identifier_refusal("order")
     order_id = command.order.encode()
@@ -91,10 +91,10 @@ def place_order(state: State, command: PlaceOrder, moment: CommandContext) -> Si
     basket = fill_basket(state, command.lines)
     if not isinstance(basket, Basket):
         return basket
-    return enter_order(state, command.order, new_order(command, basket, moment), basket, moment)
+    return enter_order(state, command.order, new_order(command, basket, context), basket, context)
 
 
-def new_order(command: PlaceOrder, basket: Basket, moment: CommandContext) -> Order:
+def new_order(command: PlaceOrder, basket: Basket, context: CommandContext) -> Order:
     """Build an order record in memory. ``enter_order`` assigns its position and writes it."""
     return Order(
         b"",
@@ -103,15 +103,15 @@ def new_order(command: PlaceOrder, basket: Basket, moment: CommandContext) -> Or
         basket.total_minor,
         basket.units,
         PLACED,
-        moment.now_ms,
+        context.now_ms,
         command.booked_day,
         command.pay_within_ms,
     )
 
 
-def enter_order(state: State, name: str, order: Order, basket: Basket, moment: CommandContext) -> SingleResult:
+def enter_order(state: State, name: str, order: Order, basket: Basket, context: CommandContext) -> SingleResult:
     """Number a new order within its day, then write the order, its stock reservations and its index entries."""
-    day_key = keys.day_key(order.booked_day or min(moment.now_ms // DAY_MS, DAY_MAX), basket.currency)
+    day_key = keys.day_key(order.booked_day or min(context.now_ms // DAY_MS, DAY_MAX), basket.currency)
     day = records.decode_day(state.get(day_key) or NO_DAY)
     number = day.placed_count
     if number >= DAY_ORDERS_MAX:
@@ -130,10 +130,10 @@ def enter_order(state: State, name: str, order: Order, basket: Basket, moment: C
     put(keys.ORDER + order_id, encode(order))
     put(keys.customer_orders(order.customer) + position, order_id)
     put(keys.UNPAID + due + position, order_id)
-    if due < moment.next_due:
-        moment.next_due = due
-    if moment.next_event:
-        moment.emit(state, EVENTS[PLACED], name, order.customer)
+    if due < context.next_due:
+        context.next_due = due
+    if context.next_event:
+        context.emit(state, EVENTS[PLACED], name, order.customer)
     return OrderPlaced(
         name, order.total_minor, basket.currency, basket.units, order.placed_ms, order.placed_ms + order.pay_within_ms
     )
@@ -213,7 +213,7 @@ def order_placed(order_id: str, order: Order) -> OrderPlaced:
     )
 
 
-def pay_order(state: State, command: PayOrder, moment: CommandContext) -> SingleResult:
+def pay_order(state: State, command: PayOrder, context: CommandContext) -> SingleResult:
     """Record the one payment of an order. The amount must be exact, and the reference must not have paid another order.
 
     If the order has expired or was cancelled, the payment is recorded and a refund is due.
@@ -238,12 +238,12 @@ def pay_order(state: State, command: PayOrder, moment: CommandContext) -> Single
         return AmountTooLarge(f"{currency} taken on one day", DAY_MINOR_MAX)
     order.payment = command.reference
     state.put(payment_key, command.order.encode())
-    now_ms = moment.now_ms
+    now_ms = context.now_ms
     if order.status is PLACED and now_ms < order.placed_ms + order.pay_within_ms:
         order.paid_ms = now_ms
-        move(state, command.order, order, Status.PAID, moment)
+        move(state, command.order, order, Status.PAID, context)
     else:
-        move(state, command.order, order, Status.REFUND_DUE, moment)
+        move(state, command.order, order, Status.REFUND_DUE, context)
     return paid(command.order, order)
 
 
@@ -277,7 +277,9 @@ def money_of_day(state: State, order: Order) -> int:
     return day.revenue_minor + day.refund_due_minor
 
 
-def advance_order(state: State, order_id: str, action: Action, moment: CommandContext, units: int = -1) -> SingleResult:
+def advance_order(
+    state: State, order_id: str, action: Action, context: CommandContext, units: int = -1
+) -> SingleResult:
     """Apply a status transition other than payment, or return a refusal if the current status does not allow it.
 
     Every partial cancellation lowers the order's unit count, so comparing ``units`` detects a concurrent change.
@@ -290,22 +292,22 @@ def advance_order(state: State, order_id: str, action: Action, moment: CommandCo
         return TransitionRefused(order_id, order.status, action)
     if units not in (-1, order.units):
         return UnitsDiffer(order_id, units, order.units)
-    move(state, order_id, order, status, moment)
-    return OrderAdvanced(order_id, status, moment.now_ms)
+    move(state, order_id, order, status, context)
+    return OrderAdvanced(order_id, status, context.now_ms)
 
 
-def move(state: State, order_id: str, order: Order, status: Status, moment: CommandContext) -> None:
+def move(state: State, order_id: str, order: Order, status: Status, context: CommandContext) -> None:
     """Set an order's status and update its stock, daily totals, index entry and timestamps to match."""
     before = order.status
     move_goods(state, lines_left(order), HOLDING[before], HOLDING[status])
     move_totals(state, order, before, status)
     state.delete(index_key(order))
     order.status = status
-    stamp(order, status, moment.now_ms)
+    stamp(order, status, context.now_ms)
     state.put(index_key(order), order_id.encode())
     state.put(keys.ORDER + order_id.encode(), records.encode(order))
-    if moment.next_event:
-        moment.emit(state, EVENTS[status], order_id, order.customer)
+    if context.next_event:
+        context.emit(state, EVENTS[status], order_id, order.customer)
 
 
 def move_goods(state: State, goods: Iterable[tuple[str, int]], before: Holding, after: Holding) -> None:

@@ -40,13 +40,13 @@ Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
 FILES = {"/static/shop.css": "shop.css", "/static/shop.js": "shop.js", "/static/leaf.svg": "leaf.svg"}
 PAGES = (
-    ("GET", "/", storefront.catalogue, Role.ANYBODY),
-    ("GET", "/products/{sku}", storefront.product, Role.ANYBODY),
-    ("GET", "/cart", storefront.show_cart, Role.ANYBODY),
-    ("POST", "/cart", storefront.change_cart, Role.ANYBODY),
-    ("GET", "/sign-in", storefront.sign_in, Role.ANYBODY),
-    ("POST", "/sign-in", storefront.do_sign_in, Role.ANYBODY),
-    ("POST", "/sign-out", storefront.sign_out, Role.ANYBODY),
+    ("GET", "/", storefront.catalogue, Role.PUBLIC),
+    ("GET", "/products/{sku}", storefront.product, Role.PUBLIC),
+    ("GET", "/cart", storefront.show_cart, Role.PUBLIC),
+    ("POST", "/cart", storefront.change_cart, Role.PUBLIC),
+    ("GET", "/sign-in", storefront.sign_in, Role.PUBLIC),
+    ("POST", "/sign-in", storefront.do_sign_in, Role.PUBLIC),
+    ("POST", "/sign-out", storefront.sign_out, Role.PUBLIC),
     ("GET", "/checkout", storefront.check_out, Role.CUSTOMER),
     ("POST", "/checkout", storefront.place_order, Role.CUSTOMER),
     ("GET", "/orders", storefront.list_orders, Role.CUSTOMER),
@@ -156,7 +156,7 @@ def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
     return {
         (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), internal_error)
         for operation in OPERATIONS
-        if "{" not in operation.path and operation.who is not Role.ANYBODY
+        if "{" not in operation.path and operation.who is not Role.PUBLIC
     }
 
 

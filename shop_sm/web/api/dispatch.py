@@ -37,7 +37,7 @@ encode = msgspec.json.Encoder().encode
 class Role(enum.Enum):
     """The role that a caller needs for an operation or page."""
 
-    ANYBODY = "anybody"
+    PUBLIC = "anybody"
     CUSTOMER = "a customer"
     MERCHANT = "a merchant"
 
@@ -136,7 +136,7 @@ class Operation:
     path: str
     act: Callable[..., Awaitable[Reply]]
     answer: type[msgspec.Struct]
-    who: Role = Role.ANYBODY
+    who: Role = Role.PUBLIC
     body: type[msgspec.Struct] | None = None
     query: type[msgspec.Struct] | None = None
     status: int = 200
@@ -205,7 +205,7 @@ class Endpoint:
 
     async def _authenticate(self, headers: dict[bytes, bytes]) -> User | None:
         """Return the authenticated user, or None for a public operation. Raises ``Problem`` 401 or 403."""
-        if self._operation.who is Role.ANYBODY:
+        if self._operation.who is Role.PUBLIC:
             return None
         kind, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
         found = await self._service.authenticator.who(token.strip()) if kind.lower() == "bearer" else None

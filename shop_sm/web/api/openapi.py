@@ -53,7 +53,7 @@ def _operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
     }
     if operation.body is not None:
         found["requestBody"] = {"required": True, "content": _content("application/json", operation.body)}
-    if operation.who is not Role.ANYBODY:
+    if operation.who is not Role.PUBLIC:
         found["security"] = [{"token": []}]
         found["description"] = f"For {operation.who.value}."
     return found

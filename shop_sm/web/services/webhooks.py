@@ -170,7 +170,7 @@ class WebhookSender:
         if not self._text():
             self._save_position(max(page.first - 1, 0))
         elif after < page.first - 1:
-            await self._write_dead_letter(f"events {after + 1} to {page.first - 1} are not kept any more", None)
+            await self._write_dead_letter(f"events {after + 1} to {page.first - 1} are no longer retained", None)
             self._save_position(page.first - 1)
         events = [event for event in page.events if event.number > after][:LETTERS_MAX]
         for event in events:

@@ -150,7 +150,7 @@ async def test_money_is_settled_though_its_events_are_forgotten(
 
     A process that starts then finds both, and so does one that was cut off from the log meanwhile.
     """
-    for module in ("moment", "reading"):
+    for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
     shop = town.log.shop
     shop.do(OpenFeed())

@@ -152,7 +152,7 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The courier was away for longer than the shop remembers."""
-    for module in ("moment", "reading"):
+    for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
     town.log.shop.do(OpenFeed())
     for number in range(1, 9):
@@ -162,7 +162,7 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
         RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=lambda url, body, headers: ""
     )
     assert await courier.deliver_some() == 3
-    assert json.loads(courier.dead_letters.read_text())["problem"] == "events 3 to 5 are not kept any more"
+    assert json.loads(courier.dead_letters.read_text())["problem"] == "events 3 to 5 are no longer retained"
     assert courier.done_through()[0] == 8
 
 
@@ -171,7 +171,7 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new_to_the_shop: bool
 ) -> None:
     """It had begun with a new shop and was stopped; one that meets the shop only now has missed nothing."""
-    for module in ("moment", "reading"):
+    for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
     town.log.shop.do(OpenFeed())
     got: list[str] = []
@@ -190,7 +190,7 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
     assert await courier.deliver_some() == 3
     assert got == ["event-6", "event-7", "event-8"]
     told = courier.dead_letters.read_text() if courier.dead_letters.exists() else ""
-    assert ("events 1 to 5 are not kept any more" in told) is not is_new_to_the_shop
+    assert ("events 1 to 5 are no longer retained" in told) is not is_new_to_the_shop
 
 
 def test_a_web_process_says_at_its_start_what_it_lacks(tmp_path: Path) -> None:

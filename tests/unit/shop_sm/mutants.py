@@ -58,16 +58,18 @@ MUTANTS = [
         "if order.status is PLACED and now_ms < order.placed_ms + order.pay_within_ms:",
         "if order.status is PLACED:",
     ),
-    Mutant("expires a moment late", "handlers/expiry.py", "if due > now or", "if due >= now or"),
+    Mutant("expires a context late", "handlers/expiry.py", "if due > now or", "if due >= now or"),
     Mutant("never expires", "handlers/expiry.py", "overdue.append(order_id.decode())", "pass"),
     Mutant("expires without bound", "handlers/expiry.py", "or len(overdue) == orders_max", ""),
     Mutant(
         "forgets who is due next",
         "handlers/orders.py",
-        "if due < moment.next_due",
-        "if False and due < moment.next_due",
+        "if due < context.next_due",
+        "if False and due < context.next_due",
     ),
-    Mutant("remembers a later due time", "handlers/orders.py", "if due < moment.next_due", "if due > moment.next_due"),
+    Mutant(
+        "remembers a later due time", "handlers/orders.py", "if due < context.next_due", "if due > context.next_due"
+    ),
     Mutant(
         "takes the same order twice",
         "handlers/orders.py",
@@ -174,7 +176,7 @@ MUTANTS = [
     ),
     Mutant("loses a cent of shipping", "model/pricing.py", "most_minor += 1", "pass"),
     Mutant("answers another request", "handlers/idempotency.py", "if kept.request == once.request", "if True"),
-    Mutant("forgets a reply at once", "handlers/idempotency.py", "if moment.now_ms < kept.until_ms:", "if False:"),
+    Mutant("forgets a reply at once", "handlers/idempotency.py", "if context.now_ms < kept.until_ms:", "if False:"),
     Mutant("books a delivery twice", "handlers/catalogue.py", "if booked is not None:", "if False:"),
     Mutant("forgets what was received", "handlers/catalogue.py", "product.received += command.delta", "pass"),
     Mutant("gives a name twice", "handlers/catalogue.py", "if state.get(name_key) is not None:", "if False:"),

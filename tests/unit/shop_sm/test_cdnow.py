@@ -128,5 +128,5 @@ def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: 
 @pytest.mark.parametrize("date", ["19700101", "19600229", "21490607", "99991231"])
 def test_a_day_on_which_nothing_can_be_booked_stops_the_import(date: str) -> None:
     """The first of January 1970 is what programs write for no date; it would be booked on the day of the import."""
-    with pytest.raises(cdnow.FileError, match=f"line 7 is of {date}"):
+    with pytest.raises(cdnow.FileError, match=f"line 7 is dated {date}"):
         cdnow.parse_line(f"00001 {date}  1   11.77", 7)

@@ -459,7 +459,8 @@ def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> 
         again = shop(*words)
         assert again.code == ExitCode.REFUSED
         assert (
-            again.err == f"error: nothing is owed for o-1; 2.50 USD went back {done.out.partition('back ')[2][:-1]}.\n"
+            again.err
+            == f"error: nothing is owed for o-1; 2.50 USD was refunded {done.out.partition('refunded ')[2][:-1]}.\n"
         )
     assert "no paid cancellation b2" in shop(*refund, "--for", "b2", "--for", "b1").err
 
@@ -475,7 +476,7 @@ def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryL
     for parcel in ("parcel-1", "parcel-2"):
         assert shop("order", "return", "o-1", "tea-250=1", "--reference", parcel).code == 0
     parcels = ("--for", "parcel-1", "--for", "parcel-2")
-    for amount, told in (("2.50", "say --amount 5.00"), ("5,00", "write it like 24.99")):
+    for amount, told in (("2.50", "pass --amount 5.00"), ("5,00", "write it like 24.99")):
         done = shop("order", "refund", "o-1", *parcels, "--amount", amount)
         assert (done.code, told in done.err) == (ExitCode.USAGE, True)
     assert shop("order", "list", "--owed", "--json").fields["orders"][0]["owed_minor"] == 500

@@ -111,7 +111,7 @@ async def test_a_replica_that_is_killed_again_while_it_starts_ends_no_shop(
 
     shop = _Shop(_Plan(1, 0, 0, None, False), cast("LocalCluster", Killed()))
     for _ in range(20):
-        await shop._start_again()
+        await shop._restart_exited()
         await trio.sleep(0.5)
     assert len(started) == 3
     assert started[1] - started[0] >= RESTART_AFTER_S

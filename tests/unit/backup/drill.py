@@ -149,7 +149,7 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
         found = await count(cluster)
         audit = await audit_all(cluster.endpoints, 10.0)
     assert found.totals == expected.totals, (found.totals, expected.totals)
-    assert audit.is_sound, audit
+    assert audit.is_consistent, audit
     assert not audit.unreachable, audit.unreachable
     assert len(audit.audits) == 3
     return expected

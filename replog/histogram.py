@@ -1,7 +1,7 @@
-"""How often each latency came, in fixed memory, exact to a few percent whatever its size.
+"""A fixed-size latency histogram with a relative error of a few percent.
 
-Buckets are log-linear, as in HdrHistogram: each power of two is cut into equally wide ones. Powers of two alone would
-be off by up to two times, which is more than what a slower disk or a better program changes.
+Buckets are log-linear, as in HdrHistogram: each power of two is divided into buckets of equal width. One bucket per
+power of two could be off by a factor of two, which would hide the effect of a slower disk or an optimisation.
 """
 
 from __future__ import annotations
@@ -16,37 +16,37 @@ import msgspec
 
 _STEPS_BITS: Final = 4
 _STEPS: Final = 1 << _STEPS_BITS
-"""Buckets a power of two. The middle of a bucket is at most 1 / (2 * steps) = 3.2 % away from what is in it."""
+"""Buckets per power of two. A bucket's midpoint is within 1 / (2 * steps) = 3.2 % of every value in the bucket."""
 _BITS_MAX: Final = 32
 BUCKETS: Final = (_BITS_MAX - _STEPS_BITS + 1) * _STEPS
 VALUE_MAX: Final = (1 << _BITS_MAX) - 1
-"""As microseconds more than an hour; what is larger counts as this."""
+"""The largest value that is recorded (over an hour, in microseconds). Larger values fall into the last bucket."""
 
 
 class Quantiles(msgspec.Struct, frozen=True):
-    """What a histogram held at one moment."""
+    """An immutable copy of a histogram's bucket counts."""
 
     counts: tuple[int, ...]
     total: int = 0
-    """All values together, exactly."""
+    """The exact sum of all recorded values."""
 
     @property
     def count(self) -> int:
-        """How many values there were."""
+        """The number of recorded values."""
         return sum(self.counts)
 
     def since(self, earlier: Quantiles) -> Quantiles:
-        """What came after ``earlier``, which the same histogram held."""
+        """Return the counts added since ``earlier``, which is an older copy of the same histogram."""
         counts = tuple(map(operator.sub, self.counts, earlier.counts))
         return Quantiles(counts, self.total - earlier.total)
 
     def below(self, bounds: Sequence[int]) -> list[int]:
-        """How many values were below each of ``bounds``, which ascend: powers of two, or one and a half times one."""
+        """Return the number of values below each bound. Bounds must ascend, and each must be 2**n or 1.5 * 2**n."""
         sums = [0, *itertools.accumulate(self.counts)]
         return [sums[_bucket(bound)] for bound in bounds]
 
     def at(self, quantile: float) -> int:
-        """The value that ``quantile`` (0.99: p99) of all did not exceed, to 3.2 %; 0 if there were none."""
+        """Return the value at ``quantile`` (0.99 for p99), accurate to 3.2 %, or 0 if the histogram is empty."""
         rank = quantile * self.count
         for bucket, seen in enumerate(itertools.accumulate(self.counts)):
             if seen and seen >= rank:
@@ -55,20 +55,20 @@ class Quantiles(msgspec.Struct, frozen=True):
 
 
 class Histogram:
-    """Belongs to one thread; ``quantiles`` may be asked for by any."""
+    """A histogram of non-negative integers. Only one thread may call ``add``; any thread may call ``quantiles``."""
 
     def __init__(self) -> None:
         self._counts = array("Q", bytes(8 * BUCKETS))
         self.total = 0
-        """All values together."""
+        """The sum of all recorded values."""
 
     def add(self, value: int) -> None:
-        """Count one ``value``, which is not negative."""
+        """Record one non-negative value."""
         self._counts[_BUCKET_OF[value] if value < _LISTED else min(_bucket(value), BUCKETS - 1)] += 1
         self.total += value
 
     def quantiles(self) -> Quantiles:
-        """What it holds now."""
+        """Return an immutable copy of the current counts."""
         return Quantiles(tuple(self._counts), self.total)
 
 
@@ -83,7 +83,7 @@ def _lowest(bucket: int) -> int:
 
 
 def _listed() -> array[int]:
-    """A bucket at a time: a value at a time it took a thirtieth of a node's start."""
+    """Build the value-to-bucket lookup table. Filling it value by value would cost 3 % of a node's startup time."""
     buckets = array("H")
     for bucket in range(_bucket(_LISTED)):
         buckets += array("H", [bucket]) * (_lowest(bucket + 1) - _lowest(bucket))
@@ -92,7 +92,7 @@ def _listed() -> array[int]:
 
 _LISTED: Final = 2**15
 _BUCKET_OF: Final = _listed()
-"""Of the values that nearly all are: to look one up takes a third of the time."""
+"""The bucket of each small value. Most values are small, and a lookup is three times as fast as computing."""
 
 
 def _middle(bucket: int) -> int:

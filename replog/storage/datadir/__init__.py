@@ -1,1 +1,1 @@
-"""A node's data directory: whose it is, and what is in it."""
+"""A node's data directory: formatting, locking, identity, inspection and migration. Start with ``layout``."""

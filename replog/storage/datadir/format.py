@@ -1,8 +1,7 @@
-"""Formats a data directory for whoever embeds a replica: with names, as ``replog init`` takes them.
+"""The public API for formatting a data directory, which takes the same names as ``replog init``.
 
-Directories that were formatted and have never run: nothing was promised there, so nothing is lost with them.
-
-Never: take one away that may have promised anything.
+This module can also undo the formatting of a directory that no node has run on. Such a directory holds no promises, so
+nothing is lost. A directory that may hold a promise must never be cleared.
 """
 
 from __future__ import annotations
@@ -27,29 +26,28 @@ CLUSTER_BYTES: Final = 16
 
 
 def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[NodeId | str], cluster: str) -> None:
-    """Format a data directory for one node, once in its life: what ``replog init`` does.
+    """Format a data directory for one node, as ``replog init`` does. Call this only once per node.
 
-    Do it for each node, on its own machine, with the same ``members`` and ``cluster``. A node whose directory is lost
-    must not come back under its old name on a fresh one; ``docs/OPERATING.md``, "replace a dead node", says what to do.
+    Run it for each node on that node's machine, with the same ``members`` and ``cluster``. If a node loses its
+    directory, do not format a new one under the same name: the node would forget its promises. Replace it with a new
+    node instead (see "replace a dead node" in ``docs/OPERATING.md``).
 
-    Parameters
-    ----------
-    path: made if absent, readable by its owner only; must be empty.
-    node: whose directory it is, ``"n1"`` or ``NodeId(1)``.
-    members: every voter of the cluster, ``node`` included; the keys of ``ReplicaConfig.members``.
-    cluster: the cluster's name, or its 32 hex digits; nodes of another cluster are refused.
+    Args:
+        path: The directory, which must be empty or absent. Only its owner gets access.
+        node: The node that will use the directory, as ``"n1"`` or ``NodeId(1)``.
+        members: All voters of the cluster, including ``node``. These are the keys of ``ReplicaConfig.members``.
+        cluster: The cluster's name, or its id as 32 hex digits. Nodes of other clusters are refused.
 
-    Raises
-    ------
-    TypeError: ``path`` is none.
-    ConfigError: a name is no node's, or ``node`` is not among the members.
-    Refused: the directory is not empty, or its disk has no room.
-    StorageError: it can't be written.
+    Raises:
+        TypeError: ``path`` is not a path.
+        ConfigError: A name is invalid, or ``node`` is not in ``members``.
+        Refused: The directory is not empty, or the disk is full.
+        StorageError: The directory cannot be written.
     """
     if isinstance(members, str | bytes) or not isinstance(members, Iterable):
-        raise ConfigError(f"members is {members!r:.100}; give every node's name, like ['n1', 'n2', 'n3'].")
+        raise ConfigError(f"members is {members!r:.100}; it must list all node names, such as ['n1', 'n2', 'n3'].")
     if not isinstance(cluster, str):
-        raise ConfigError(f"cluster is {cluster!r:.100}; give its name as text.")
+        raise ConfigError(f"cluster is {cluster!r:.100}; it must be the cluster's name as a str.")
     own = _node(node)
     voters = sorted({_node(member) for member in members})
     if own not in voters:
@@ -60,17 +58,17 @@ def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[
 
 
 def path_of(value: str | Path, argument: str) -> Path:
-    """What a caller gives as a path. Raises ``TypeError`` if it is none; empty text is a variable that was not set."""
+    """Convert an argument to a ``Path``, or raise ``TypeError``. An empty string (an unset variable) is rejected."""
     if not isinstance(value, str | Path) or not str(value) or "\0" in str(value):
-        raise TypeError(f"{argument} is a path, as text or a pathlib.Path, not {value!r:.100}")
+        raise TypeError(f"{argument} must be a path (a non-empty str or a pathlib.Path), not {value!r:.100}")
     return Path(value)
 
 
 def cluster_bytes(name: str) -> bytes:
-    """The cluster's id: 32 hex digits as they are, any other name by its hash.
+    """Return the 16-byte cluster id for a name: 32 hex digits are decoded, and any other name is hashed.
 
-    Raises ``ConfigError`` if the name is no text that could be typed anywhere else, or blank: two clusters that nobody
-    named would take each other for the same.
+    Raises:
+        ConfigError: The name is not valid Unicode, or it is blank. All unnamed clusters would share one id.
     """
     if not name.strip():
         raise ConfigError("cluster: the name is empty; choose one, the same for every node of the cluster.")
@@ -79,7 +77,7 @@ def cluster_bytes(name: str) -> bytes:
     try:
         return hashlib.blake2b(name.encode(), digest_size=CLUSTER_BYTES).digest()
     except UnicodeEncodeError:
-        raise ConfigError(f"cluster: {name!a} is no valid Unicode; choose a name that can be typed anywhere.") from None
+        raise ConfigError(f"cluster: {name!a} is not valid Unicode; choose another name.") from None
 
 
 def _node(name: NodeId | str) -> NodeId:
@@ -89,14 +87,14 @@ def _node(name: NodeId | str) -> NodeId:
         raise ConfigError(str(error)) from None
 
 
-_MADE = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE}
+_FORMATTED_ENTRIES = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE}
 
 
 def is_unused(path: Path) -> bool:
-    """Whether ``path`` has what formatting makes, all of it or a part, and no node has ever run there."""
+    """Return whether ``path`` is fully or partly formatted and no node has ever run on it."""
     names = {entry.name for entry in path.iterdir()} if path.is_dir() else set()
-    if LOG_FOLDER not in names or not names <= _MADE:
-        return False  # a node that has run left a lock and a state
+    if LOG_FOLDER not in names or not names <= _FORMATTED_ENTRIES:
+        return False  # a node that has run leaves a lock file and a state directory
     try:
         with open_pinned_log(path / LOG_FOLDER) as log:
             promised = log.promise()
@@ -107,7 +105,10 @@ def is_unused(path: Path) -> bool:
 
 
 def unmake(path: Path) -> None:
-    """Leave an empty folder. Interrupted, it leaves one that ``is_unused`` still. Raises ``OSError``."""
+    """Remove the files that formatting created, leaving the directory empty. Raises ``OSError``.
+
+    If this is interrupted, ``is_unused`` still returns True for the directory.
+    """
     for name in (IDENTITY_FILE, ORIGIN_FILE, GENESIS_FILE):
         (path / name).unlink(missing_ok=True)
     sync_folder(path)

@@ -1,14 +1,17 @@
-"""A data directory that begins with a state: that of a backup, or of what is left of a cluster.
+"""Create the data directory of a new cluster from an existing state, for a restore or for disaster recovery.
 
-It founds a cluster of its own, whose log begins behind that state. The steps, each durable before the next: a note says
-that a state is being brought in, then the state, then log, origin and identity as for any new node, then the note goes.
-No node starts beside the note, so whoever is interrupted runs the same again, from the beginning.
+The new cluster's log starts after the last slot of that state. Each step is durable before the next begins:
 
-A state without the log that led to it is safe to begin from if all that could have a vote begin so: nobody has promised
-or accepted anything in a cluster that is new. So each founder needs the same state; ``found_cluster`` binds the
-cluster's id to it.
+1. Create the ``founding`` marker file. A node refuses to start while it exists.
+2. Load the state.
+3. Create the log and the ``origin`` and ``identity`` files, as for any new node.
+4. Remove the marker.
 
-Never: let a node of the cluster that the state comes from be taken for one of this.
+After an interruption, the operator runs the same command again and it starts over.
+
+Starting from a state without its log is safe if every voter starts from the same state, because no node of a new
+cluster has promised or accepted anything. ``found_cluster`` enforces this by deriving the cluster id from the state.
+The new id also keeps the nodes of the original cluster out.
 """
 
 from __future__ import annotations
@@ -35,52 +38,54 @@ from .layout import (
     LOG_FOLDER,
     ORIGIN_FILE,
     STATE_FOLDER,
+    create_log_and_identity,
     formatting,
-    give_identity,
     make_empty_folder,
     make_folder,
 )
 
 _HALF: Final = 8
-"""Of a cluster's id is random, the other half its proof."""
+"""The length of each half of a cluster id: 8 random bytes, then a keyed hash of the initial state and voters."""
 
 
 def found_cluster(
     path: Path, *, node: NodeId, membership: Membership, cluster: bytes, bring_in: Callable[[Path], bytes]
 ) -> Identity:
-    """Format ``path`` for a founder of a new cluster that begins with a state. Returns whose it is.
+    """Format ``path`` for an initial member of a new cluster that starts from an existing state.
 
-    Parameters
-    ----------
-    path: made if absent; must be empty, or left behind by an interrupted call.
-    membership: all founders.
-    cluster: its id, as the first founder's call has returned it; empty: this is the first.
-    bring_in: puts the state into the folder that it is given, durably; returns what must be the same for every founder.
+    Args:
+        path: The directory. It must be absent, empty, or left over from an interrupted call.
+        membership: All initial members.
+        cluster: The cluster id that the call for the first member returned; empty for the first member.
+        bring_in: Durably writes the state into the given directory. Returns a fingerprint of the state, which must be
+            equal for all members.
 
-    Raises
-    ------
-    Refused: the directory is not empty, or another call is filling it; or this state, or these founders, are not what
-        ``cluster`` began with.
-    StorageError: it can't be written.
+    Returns:
+        The identity of the new node.
+
+    Raises:
+        Refused: The directory is not empty, another process is restoring into it, or the state or the members differ
+            from those that ``cluster`` was created with.
+        StorageError: The directory cannot be written.
     """
-    with formatting(path), _filling(path):
+    with formatting(path), _restoring(path):
         content = bring_in(path / STATE_FOLDER)
         own = _cluster_id(cluster[:_HALF] or secrets.token_bytes(_HALF), content, membership)
         if cluster and own != cluster:
             raise Refused(
-                f"cluster {cluster.hex()} was not founded with this: its founders need the same backup, the same point "
-                "in time and the same members. Compare with the command that was run for the first one."
+                f"cluster {cluster.hex()} was created from different input: all its initial members need the same "
+                "backup, the same point in time and the same members. Compare with the command run for the first node."
             )
-        return give_identity(path, node=node, cluster=own, membership=membership)
+        return create_log_and_identity(path, node=node, cluster=own, membership=membership)
 
 
 @contextmanager
-def _filling(path: Path) -> Iterator[None]:
-    """An empty folder, whose note goes when the block is done; a block that fails leaves nothing in it."""
+def _restoring(path: Path) -> Iterator[None]:
+    """Provide an empty directory that has the ``founding`` marker during the block. Empty it if the block fails."""
     make_folder(path)
-    with _held(path):
+    with _locked(path):
         _clear(path)
-        make_empty_folder(path)
+        make_empty_folder(path, is_restoring=True)
         (path / FOUNDING_FILE).touch(mode=0o600)
         sync_folder(path)
         try:
@@ -94,32 +99,32 @@ def _filling(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _held(path: Path) -> Iterator[None]:
-    """Two that fill one folder would take each other's half state for their own."""
+def _locked(path: Path) -> Iterator[None]:
+    """Lock the directory, so that two concurrent restores cannot mix their partial states."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Refused(f"another process is bringing a state into {path}: wait for it, or name another.") from None
+            raise Refused(f"another process is restoring into {path}; wait for it, or use another directory.") from None
         yield
     finally:
         os.close(descriptor)
 
 
-def _cluster_id(chance: bytes, content: bytes, membership: Membership) -> bytes:
-    told = repr((content, membership.voters)).encode()
-    return chance + hashlib.blake2b(told, key=chance, digest_size=16 - len(chance)).digest()
+def _cluster_id(salt: bytes, content: bytes, membership: Membership) -> bytes:
+    encoded = repr((content, membership.voters)).encode()
+    return salt + hashlib.blake2b(encoded, key=salt, digest_size=16 - len(salt)).digest()
 
 
 def _clear(path: Path) -> None:
-    """Take away what an interrupted founding left; nothing else. Raises ``OSError``."""
+    """Remove the files of an interrupted restore, and nothing else. Raises ``OSError``."""
     if not (path / FOUNDING_FILE).exists():
         return
     for folder in (LOG_FOLDER, STATE_FOLDER):
         shutil.rmtree(path / folder, ignore_errors=True)
     for name in (ORIGIN_FILE, IDENTITY_FILE):
-        for file in path.glob(f"{name}*"):  # and what a write that was interrupted left beside it
+        for file in path.glob(f"{name}*"):  # includes the temporary file of an interrupted write
             file.unlink()
     sync_folder(path)
     (path / FOUNDING_FILE).unlink()

@@ -1,9 +1,10 @@
-"""With which batch the cluster began whose a directory is, for a node whose log and state do not say it (yet).
+"""The ``genesis`` file, which identifies the first batch in the cluster's log.
 
-One that joins has neither, and one whose state was removed may have a log that begins later. It would hear a node of
-another cluster with the same name (``paxos.cluster_identity``), and learn that one's log.
+The genesis distinguishes two clusters that have the same name (``paxos.cluster_identity``). It is normally in the log
+or the state. But a joining node has neither, and a node whose state was removed may have a compacted log. Without this
+file, such a node could connect to the wrong cluster and learn that cluster's log.
 
-Never: replace what the state says.
+A genesis that is recorded in the state always takes precedence over the file.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ GENESIS_FILE: Final = GENESIS_KEY.decode()
 
 
 def noted_genesis(path: Path) -> bytes:
-    """What the directory ``path`` says beside its log and state; empty if nothing, or if that can't be read."""
+    """Return the contents of the directory's ``genesis`` file, or ``b""`` if the file is missing or unreadable."""
     try:
         return unseal(GENESIS_KEY, (path / GENESIS_FILE).read_bytes())
     except (Damaged, OSError):
@@ -28,12 +29,12 @@ def noted_genesis(path: Path) -> bytes:
 
 
 def note_genesis(path: Path, genesis: bytes) -> None:
-    """Keep it there, durably, where it is known. Raises ``OSError``."""
+    """Durably write the directory's ``genesis`` file, unless ``genesis`` is empty. Raises ``OSError``."""
     if genesis and genesis != noted_genesis(path):
         write_durably(path / GENESIS_FILE, seal(GENESIS_KEY, genesis))
 
 
 def recall_genesis(path: Path, state: StateStore) -> None:
-    """Let a state that does not say it have what the directory ``path`` says."""
+    """Copy the genesis from the directory's ``genesis`` file into ``state``, if the state has none."""
     if state.get_record(GENESIS_KEY) is None and (genesis := noted_genesis(path)):
         state.put_record(GENESIS_KEY, genesis)

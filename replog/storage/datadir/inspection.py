@@ -1,9 +1,7 @@
-"""What a data directory says of itself: ``inspect`` for its facts, ``verify`` for every record in it.
+"""Report on a data directory: ``inspect`` summarises it, and ``verify`` checks every record.
 
-Both only read, and both may run beside the node that uses the directory. ``inspect`` needs a log whose structure is
-sound and raises otherwise; ``verify`` goes on after the first thing it finds and returns all of them.
-
-Never: write anything.
+Both are read-only and may run while the node is running. ``inspect`` raises if the log's structure is corrupt.
+``verify`` continues after a problem and returns all problems.
 """
 
 from __future__ import annotations
@@ -41,12 +39,12 @@ from .layout import (
 )
 
 NEWEST_SLOTS: Final = 10
-"""How many slots are shown when nobody says which."""
+"""The number of slots that ``inspect`` reports by default."""
 
 
 @attrs.frozen(kw_only=True)
 class SlotReport:
-    """One record: a chosen one, an accepted one whose fate is open, or a damaged one."""
+    """The report on one log slot, which is chosen, only accepted, or corrupt."""
 
     slot: Slot
     is_chosen: bool
@@ -56,16 +54,17 @@ class SlotReport:
 
 @attrs.frozen(kw_only=True)
 class LogReport:
-    """The facts of ``log/`` at one moment; what is damaged is None and named in ``problems``.
+    """A point-in-time summary of ``log/``. A field whose record is corrupt is None, and ``problems`` says why.
 
-    Parameters
-    ----------
-    distrust: why the node abstains, as it is stored; empty: it votes.
-    slot_count, accepted_count: records in all, and those of them above ``chosen_through``.
-    journal_bytes: size of the journal; 0: there is none that is needed.
-    journaled_count: writes that are durable in the journal alone; what they say is in all the other facts.
-    file_bytes: size of the file, part of it allocated ahead of use.
-    live_bytes, free_bytes: pages in use, and pages that LMDB will use again.
+    Attributes:
+        distrust: The stored reason why the node abstains; empty if it votes.
+        slot_count: The number of slots in the log.
+        accepted_count: The number of slots above ``chosen_through``.
+        journal_bytes: The size of the write-ahead journal; 0 if the log needs none.
+        journaled_count: The number of writes that are only in the journal. The other fields include these writes.
+        file_bytes: The file size, including preallocated space.
+        live_bytes: The size of the pages in use.
+        free_bytes: The size of the pages that LMDB can reuse.
     """
 
     promise: Ballot | None
@@ -87,20 +86,20 @@ class LogReport:
 
 @attrs.frozen(kw_only=True)
 class DirectoryReport:
-    """What ``inspect`` found."""
+    """The summary of a data directory that ``inspect`` returns."""
 
     directory: Path
     holder: str
-    """Process id of the node that uses the directory; empty: nobody does."""
+    """The id of the process that has locked the directory; empty if it is not locked."""
     identity: Identity
     log: LogReport
     state: StateReport | None
-    """None: the node has never run."""
+    """The summary of ``state/``; None if the node has never run."""
 
 
 @attrs.frozen(kw_only=True)
 class Finding:
-    """One thing that is wrong, and what comes of it."""
+    """One problem that ``verify`` found: the file, the problem, and its consequence for the node."""
 
     place: str
     problem: str
@@ -109,7 +108,7 @@ class Finding:
 
 @attrs.frozen(kw_only=True)
 class VerifyReport:
-    """What ``verify`` read, and what it found; no findings: intact."""
+    """The result of ``verify``. The directory is intact if ``findings`` is empty."""
 
     directory: Path
     slot_count: int
@@ -120,16 +119,14 @@ class VerifyReport:
 
 
 def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
-    """The facts of the directory ``path``.
+    """Return a summary of the data directory ``path``.
 
-    Parameters
-    ----------
-    slots: which records to report; None: the newest ones.
+    Args:
+        slots: The slots to list; None for the newest ones.
 
-    Raises
-    ------
-    Refused: ``path`` is no formatted directory.
-    StorageError: the log can't be read, or is damaged in its structure; the message names the file.
+    Raises:
+        Refused: ``path`` is not a data directory.
+        StorageError: The log is unreadable or structurally corrupt. The message names the file.
     """
     refuse_unformatted(path)
     with open_pinned_log(path / LOG_FOLDER) as pinned:
@@ -140,7 +137,7 @@ def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
 
 
 def is_sound(path: Path) -> bool:
-    """Whether a node can start from ``path`` and vote, as far as a look shows it: ``verify`` reads every record."""
+    """Return whether a node could start from ``path`` and vote. Unlike ``verify``, this does not read every record."""
     if not (path / IDENTITY_FILE).is_file() or (path / REJOIN_FILE).exists():
         return False
     try:
@@ -152,7 +149,7 @@ def is_sound(path: Path) -> bool:
 
 
 def read_genesis_of(directory: Path) -> bytes:
-    """With which batch the cluster began that a data directory is left of; empty where nothing in it says so."""
+    """Return the cluster's genesis from the log, the state or the ``genesis`` file; ``b""`` if none has it."""
     try:
         with open_pinned_log(directory / LOG_FOLDER) as log:
             genesis = log.genesis()
@@ -205,7 +202,7 @@ def _log_report(log: PinnedLog, slots: range | None) -> LogReport:
 
 
 def _slot_count(log: PinnedLog, position: Position) -> int:
-    """A large value has many records."""
+    """Return the number of slots in the log. LMDB's entry count is higher, because a large value has many entries."""
     return log.chosen_through - position.compacted_through + _accepted_count(log, position)
 
 
@@ -228,11 +225,10 @@ def _slot_reports(log: PinnedLog, slots: range, chosen_through: Slot, compacted_
 
 
 def verify(path: Path) -> VerifyReport:
-    """Check every record of the directory ``path``.
+    """Check every record of the data directory ``path``.
 
-    Raises
-    ------
-    Refused: ``path`` is no formatted directory.
+    Raises:
+        Refused: ``path`` is not a data directory.
     """
     refuse_unformatted(path)
     identity = read_identity(path)
@@ -261,12 +257,12 @@ def verify(path: Path) -> VerifyReport:
 def _log_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Finding]:
     yield from _identity_findings(log, identity)
     if log.pages.unfinished is not None:
-        problem = f"transaction {log.pages.unfinished.transaction} is whole but for its root page"
+        problem = f"transaction {log.pages.unfinished.transaction} is complete except for its root page"
         yield Finding(place=_LOG_PLACE, problem=problem, consequence=_FINISHED)
     try:
         distrust = log.promise().distrust
         if distrust:
-            yield Finding(place=_LOG_PLACE, problem=f"it was damaged before: {distrust}", consequence=_ABSTAINS)
+            yield Finding(place=_LOG_PLACE, problem=f"it was found corrupt earlier: {distrust}", consequence=_ABSTAINS)
     except Damaged as error:
         yield Finding(place=_LOG_PLACE, problem=str(error), consequence=_ABSTAINS)
     try:
@@ -279,15 +275,15 @@ def _log_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Finding
         yield Finding(place=_JOURNAL_PLACE, problem=log.journal.refusal, consequence=_NO_START)
     scan = log.scan()
     for slots in _runs(scan.damaged_chosen):
-        yield Finding(place=_LOG_PLACE, problem=f"{slots}, known chosen: damaged or missing", consequence=_REPAIRED)
+        yield Finding(place=_LOG_PLACE, problem=f"{slots}, known chosen: corrupt or missing", consequence=_REPAIRED)
     for slots in _runs(scan.damaged_unchosen):
-        yield Finding(place=_LOG_PLACE, problem=f"{slots}, not known chosen: damaged", consequence=_ABSTAINS)
+        yield Finding(place=_LOG_PLACE, problem=f"{slots}, not known chosen: corrupt", consequence=_ABSTAINS)
     if not scan.damaged_unchosen and (distrust := scan.distrust()):
         yield Finding(place=_LOG_PLACE, problem=distrust, consequence=_ABSTAINS)
 
 
 def _runs(slots: Sequence[Slot]) -> Iterator[str]:
-    """Those that follow on each other are one: a bad block of the disk holds hundreds."""
+    """Describe consecutive slots as ranges, because one bad disk block can hold hundreds of slots."""
     for _, run in groupby(enumerate(slots), lambda one: one[1] - one[0]):
         (_, first), *others = run
         yield f"slots {first} to {others[-1][1]}" if others else f"slot {first}"
@@ -316,12 +312,12 @@ def _verify_state(path: Path, compacted_through: Slot) -> tuple[StateReport | No
         return None, [Finding(place=_STATE_PLACE, problem=str(error), consequence=_STOPS)]
     findings = [Finding(place=_STATE_PLACE, problem=problem, consequence=_STOPS) for problem in damaged]
     if state.unfinished is not None:
-        problem = f"transaction {state.unfinished.transaction} is whole but for its root page"
+        problem = f"transaction {state.unfinished.transaction} is complete except for its root page"
         findings.append(Finding(place=_STATE_PLACE, problem=problem, consequence=_FINISHED))
     if state.applied_through < compacted_through:
         problem = (
-            f"the state stands at slot {state.applied_through} and the log begins after slot {compacted_through}: "
-            "what lies between is not here"
+            f"the state is at slot {state.applied_through} and the log begins after slot {compacted_through}: "
+            "the slots in between are missing"
         )
         findings.append(Finding(place=_STATE_PLACE, problem=problem, consequence=_FETCHED))
     return state, findings
@@ -330,17 +326,17 @@ def _verify_state(path: Path, compacted_through: Slot) -> tuple[StateReport | No
 _LOG_PLACE: Final = f"{LOG_FOLDER}/{DATA_FILE}"
 _JOURNAL_PLACE: Final = f"{LOG_FOLDER}/{JOURNAL_FILE}"
 _STATE_PLACE: Final = f"{STATE_FOLDER}/{DATA_FILE}"
-_ABSTAINS: Final = "the node runs without a vote: it learns, applies and answers, but promises and accepts nothing"
+_ABSTAINS: Final = "the node runs without a vote: it applies committed commands and serves clients, but does not vote"
 _REPAIRED: Final = "the node fetches it from the others when it runs"
 _FETCHED: Final = "the node fetches a newer state from the others when it runs"
-_FINISHED: Final = "the node finishes it when it starts"
+_FINISHED: Final = "the node completes the transaction when it starts"
 _NO_START: Final = "the node does not start"
 _STOPS: Final = (
-    "the node stops when it reads it. While it is stopped remove state/ and nothing else (never log/), then start it: "
-    f"it fills its state from its log, or fetches it from the other nodes. {NOT_FROM_LOG}"
+    "the node stops when it reads this data. Stop the node, remove state/ and nothing else (never log/), and restart "
+    f"it: it rebuilds its state from its log, or fetches it from the other nodes. {NOT_FROM_LOG}"
 )
 _IDENTITY_DAMAGED: Final = Finding(
     place=IDENTITY_FILE,
     problem="the file fails its checksum",
-    consequence="the copy in the log is used; if that one is damaged too, the node does not start",
+    consequence="the copy in the log is used; if that one is corrupt too, the node does not start",
 )

@@ -1,9 +1,8 @@
-"""Which incarnation each peer had when it was first met: one that comes back with another has lost its memory (P9).
+"""Remember each peer's incarnation, to refuse a peer whose data directory was reformatted (P9).
 
-The answer must outlive this process, or a whole cluster's restart would let a wiped disk in. So the file is written,
-and synced, before the first message of a new peer is handled; that happens once in a peer's life.
-
-Never: let one in that has forgotten its promises.
+An incarnation is the random id that formatting gives a directory. A peer that returns with a new incarnation has
+forgotten its promises and must not vote. The record must survive a restart of the whole cluster, so the file is written
+and fsynced before the first message of a new peer is handled. That happens once per peer.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import NodeId, node_name
 from replog.process.resources import lacking
 from replog.storage.files.atomic import write_durably
-from replog.storage.files.preallocation import lacking_room
+from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.log.records import seal, unseal
 
@@ -29,11 +28,10 @@ _KEY: Final = PEERS_FILE.encode()
 
 
 class KnownPeers:
-    """Peers met so far; ``path`` is the data directory.
+    """The incarnations of all peers seen so far, stored in the data directory ``path``.
 
-    Raises
-    ------
-    StorageError: the file can't be read, can't be made durable, or is damaged.
+    Raises:
+        StorageError: The file is corrupt, or cannot be read or fsynced.
     """
 
     def __init__(self, path: Path) -> None:
@@ -42,9 +40,10 @@ class KnownPeers:
         self._incarnations = self._read()
 
     def refusal_of(self, node: NodeId, incarnation: bytes) -> str:
-        """Empty, or why the peer is not let in. A peer met for the first time is remembered, durably.
+        """Return the reason to refuse a peer, or ``""`` to admit it. A new peer's incarnation is stored durably.
 
-        While something is lacking for that it is refused. Raises ``StorageError`` if the disk fails.
+        A new peer is refused while a lack of disk space or another resource prevents storing it. Raises
+        ``StorageError`` if the disk fails.
         """
         known = self._incarnations.get(node)
         if known is None:
@@ -63,11 +62,11 @@ class KnownPeers:
         return ""
 
     def incarnation_of(self, node: NodeId) -> bytes:
-        """The one under which the peer is let in; empty: it was not met."""
+        """Return the stored incarnation of a peer, or ``b""`` if the peer has never connected."""
         return self._incarnations.get(node, b"")
 
     def note_genesis(self, genesis: bytes) -> None:
-        """With which batch the cluster began; a disk that does not take it is no reason to end."""
+        """Write the ``genesis`` file. Disk errors are ignored, because the node can run without the file."""
         with suppress(OSError):
             note_genesis(self._path.parent, genesis)
 
@@ -83,13 +82,13 @@ class KnownPeers:
             return msgspec.msgpack.decode(unseal(_KEY, data), type=dict[NodeId, bytes])
         except (Damaged, msgspec.DecodeError) as error:
             raise Damaged(
-                f"{self._path} is damaged: {error}. If no other node was ever formatted anew, delete it: it is made "
-                "again from what the peers say."
+                f"{self._path} is corrupt: {error}. If no other node was ever reformatted, delete the file: the node "
+                "recreates it when its peers connect."
             ) from error
 
     def _write(self, incarnations: dict[NodeId, bytes]) -> None:
         try:
             write_durably(self._path, seal(_KEY, msgspec.msgpack.encode(incarnations)))
         except OSError as error:
-            lack = lacking_room(f"{self._path} can't be written", error)
+            lack = exhaustion_error(f"{self._path} can't be written", error)
             raise lack or StorageError(f"{self._path} can't be written: {error}; check the disk.") from error

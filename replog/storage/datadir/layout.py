@@ -1,22 +1,20 @@
-"""A node's data directory: who it belongs to, who holds it, and formatting it once.
+"""The files of a node's data directory, and the functions that format and open it.
 
 ```
-DIR/            0700
-  identity      who this directory belongs to; written last by formatting, so its presence says "formatted"
-  origin        which file on the disk the log is, so that a copy of the directory is told from the original
-  lock          held (flock) by the process that uses the directory; its text is that process's id
-  rejoin        only while it is becoming another node's (``rejoining``): nothing starts from it then
-  genesis       with which batch its cluster began, as soon as that is known (``genesis``)
-  founding      only while a state is brought into it (``founding``): nothing starts from it then
-  migrated      only if the first release formatted the directory (``migration``)
-  log/          LMDB: everything Paxos must not forget, with the identity once more
-  state/        LMDB: the state machine's data; made by the state store
+DIR/            mode 0700
+  identity      the cluster and node that own the directory; written last, so it marks the directory as formatted
+  origin        the inode of the log file, to detect a copied directory
+  lock          locked (flock) by the process that uses the directory; contains its process id
+  rejoin        exists only during a rejoin (``rejoin``); blocks startup
+  genesis       identifies the first batch of the cluster's log, once that is known (``genesis``)
+  founding      exists only during a restore (``from_snapshot``); blocks startup
+  migrated      exists only if the first release formatted the directory (``migration``)
+  log/          LMDB and write-ahead journal: the durable Paxos state, with a second copy of the identity
+  state/        LMDB: the state machine's data; created by the state store
 ```
 
-Nothing here ever starts afresh where something was before: a directory that is empty, foreign, damaged or in use is
-refused with the next step in the message, because a node that forgot what it promised must not vote (P9).
-
-Never: start fresh on a damaged directory.
+Opening never reinitialises a directory, because a node that has forgotten its promises must not vote (P9). A directory
+that is empty, foreign, corrupt or in use is refused with a message that gives the next step.
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ from replog.process.logger import Logger
 from replog.process.resources import lacking
 from replog.storage.files.atomic import sync_folder, write_durably
 from replog.storage.files.fail_stop import Failure
-from replog.storage.files.preallocation import NO_SPACE, lacking_room
+from replog.storage.files.preallocation import NO_SPACE, exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.meta_pages import newest_transaction
 from replog.storage.lmdb.page_cache import settle
@@ -54,7 +52,7 @@ from replog.storage.log.records import (
     IDENTITY_KEY,
     decode_identity,
     encode_identity,
-    is_of_format_before,
+    has_older_format,
 )
 from replog.storage.log.space import LogLimits
 
@@ -77,54 +75,61 @@ _WRONG_PLACE: Final = (
     *(errno.EEXIST, errno.ENOTDIR, errno.ENOENT, errno.ENAMETOOLONG, errno.ELOOP),
     *(errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.EILSEQ),
 )
-"""What the system says of a path that no folder can be made at, by this user; the disk is as it should be."""
+"""Error numbers that mean a bad path or missing permissions, as opposed to a disk failure."""
 
-_NO_ROOM = "its disk has no room. Make some, then do the same again."
-_HALF_RESTORED = "a state was being restored here, and that was interrupted: give the command that restored it again."
+_NO_ROOM = "its disk is full. Free some space, then run the command again."
+_HALF_RESTORED = "a restore into this directory was interrupted; run the same restore command again."
+_RESTORE_NEEDS_EMPTY = "A restore needs an empty directory; specify an empty or new one."
 _REPLACE = 'keep the directory for inspection and see "replace a dead node" in docs/OPERATING.md'
 
 
 def format_directory(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
-    """Format ``path`` for ``node`` of ``cluster``; returns the identity with a new incarnation.
+    """Format ``path`` for ``node`` of ``cluster``, and return its identity, which has a new incarnation.
 
-    Parameters
-    ----------
-    path: made if absent; must be empty.
-    cluster: 16 bytes, the same on all members.
-    membership: the members the cluster is founded with.
+    Args:
+        path: The directory, which must be empty or absent.
+        cluster: The 16-byte cluster id, equal on all members.
+        membership: The cluster's initial members.
 
-    Raises
-    ------
-    Refused: the directory is not empty, or there is no room for it; nothing is left of it then.
-    StorageError: it can't be written.
+    Raises:
+        Refused: The directory is not empty, or the disk is full. No partial files are left.
+        StorageError: The directory cannot be written.
     """
     with formatting(path):
         make_empty_folder(path)
         try:
-            return give_identity(path, node=node, cluster=cluster, membership=membership)
-        except (OSError, ReplogError):  # the same command may be given again
+            return create_log_and_identity(path, node=node, cluster=cluster, membership=membership)
+        except (OSError, ReplogError):  # clean up, so that the command can be retried
             shutil.rmtree(path / LOG_FOLDER, ignore_errors=True)
             for file in (*path.glob(f"{ORIGIN_FILE}*"), *path.glob(f"{IDENTITY_FILE}*")):
                 file.unlink(missing_ok=True)
             raise
 
 
-def make_empty_folder(path: Path) -> None:
-    """Make ``path``, readable by its owner only. Raises ``Refused`` if something is in it, and ``OSError``."""
+def make_empty_folder(path: Path, *, is_restoring: bool = False) -> None:
+    """Create the directory ``path`` with access for its owner only.
+
+    Args:
+        is_restoring: Word a refusal for a restore rather than for ``replog init``.
+
+    Raises:
+        Refused: The directory exists and is not empty.
+        OSError: The directory cannot be created.
+    """
     make_folder(path)
-    _refuse_contents(path)
+    _refuse_contents(path, is_restoring=is_restoring)
     path.chmod(0o700)
 
 
-def give_identity(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
-    """Make an empty log in the folder ``path``, and then the file that says whose it is: a node may start from it.
+def create_log_and_identity(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
+    """Create an empty log in ``path``, then the ``identity`` file, after which a node can start from the directory.
 
-    Raises ``StorageError`` and ``OSError``.
+    Raises ``StorageError`` or ``OSError``.
     """
     identity = Identity(cluster, node, secrets.token_bytes(16), membership)
     (path / LOG_FOLDER).mkdir(mode=0o700)
     create_log(path / LOG_FOLDER, identity)
-    sync_folder(path / LOG_FOLDER)  # LMDB syncs what is in its file, not the file's name
+    sync_folder(path / LOG_FOLDER)  # LMDB fsyncs the file's contents, but not its directory entry
     write_origin(path)
     write_durably(path / IDENTITY_FILE, encode_identity(identity))
     return identity
@@ -132,36 +137,35 @@ def give_identity(path: Path, *, node: NodeId, cluster: bytes, membership: Membe
 
 @contextmanager
 def formatting(path: Path) -> Iterator[None]:
-    """What the system says while ``path`` is formatted becomes an error that names it."""
+    """Convert OS errors during the formatting of ``path`` into replog errors that name the directory."""
     try:
         yield
     except OSError as error:
         if error.errno in _WRONG_PLACE:
             place = path if error.filename is None else os.fsdecode(error.filename)
             raise Refused(
-                f"{path} can't be formatted: {place}: {error.strerror}; name a folder that can be made and written."
+                f"{path} can't be formatted: {place}: {error.strerror}; specify a writable directory."
             ) from None
         if error.errno in NO_SPACE:
             raise Refused(f"{path} can't be formatted: {_NO_ROOM}") from None
         raise lacking(f"{path} can't be formatted", error) or StorageError(
             f"{path} can't be formatted: {error}; check the disk."
         ) from error
-    except StorageFull:  # of the state that is brought in, which goes on by itself only in a node
+    except StorageFull:  # from loading a state; its message promises a retry, which only a running node does
         raise Refused(f"{path} can't be formatted: {_NO_ROOM}") from None
 
 
 def open_directory(path: Path) -> DataDirectory:
-    """Take the lock of a formatted directory.
+    """Lock a formatted data directory and return it.
 
-    Raises
-    ------
-    Refused: absent, not formatted, used by another process, or about to become another node's.
-    StorageError: it can't be read, or made durable, or who it belongs to is damaged; the message names the file.
+    Raises:
+        Refused: The directory is absent, not formatted, locked by another process, or being restored or rejoined.
+        StorageError: A file cannot be read or fsynced, or the identity is unusable. The message names the file.
     """
     try:
-        refuse_unformatted(path)
+        refuse_unformatted(path, is_starting=True)
         _refuse_unfinished(path)
-        read_identity(path)  # a directory of another format is refused before anything in it is touched
+        read_identity(path)  # refuse an unknown format before modifying anything
         lock = DirectoryLock(path)
         try:
             settle(path / IDENTITY_FILE)
@@ -170,8 +174,8 @@ def open_directory(path: Path) -> DataDirectory:
             lock.release()
             raise
     except OSError as error:
-        raise lacking_room(f"{path} can't be opened", error) or StorageError(
-            f"{path} can't be opened: {error}; check its owner, its permissions and the room on its disk."
+        raise exhaustion_error(f"{path} can't be opened", error) or StorageError(
+            f"{path} can't be opened: {error}; check its owner, its permissions and the free disk space."
         ) from error
     return DataDirectory(path, identity, lock)
 
@@ -184,38 +188,39 @@ class DataDirectory:
         self._lock = lock
         self._identity = identity
         self._failure: Failure | None = None
-        """Of the log, once it is open."""
+        """The log's write failure flag; None until the log is open."""
 
     @property
     def log_path(self) -> Path:
-        """Folder of the log."""
+        """The directory of the log."""
         return self.path / LOG_FOLDER
 
     @property
     def state_path(self) -> Path:
-        """Folder of the state."""
+        """The directory of the state."""
         return self.path / STATE_FOLDER
 
     def open_log(self, limits: LogLimits | None = None) -> JournaledLogStore:
-        """Check the log's structure and open it. Migrate a directory of the first release before that.
+        """Check the log's structure and open it, after migrating a directory of the first release.
 
-        Raises
-        ------
-        Refused: the directory is a copy, which may have forgotten what the node promised since (P9).
-        StorageError: it is absent, truncated, damaged in its structure, or belongs to another node; the message names
-            the file and the next step. Damaged *records* are no error here: ``recover`` reports them.
+        Corrupt records do not raise here; ``recover`` reports them.
+
+        Raises:
+            Refused: The directory is a copy, so it may lack promises that the node made later (P9).
+            StorageError: The log is missing, truncated, structurally corrupt, or belongs to another node. The message
+                names the file and the next step.
         """
         try:
-            set_back = _refuse_copy(self.path)
+            rollback_reason = _refuse_copy(self.path)
         except OSError as error:
             lack = lacking(f"{self.path} can't be read", error)
             raise lack or StorageError(f"{self.path} can't be read: {error}; check its owner and the disk.") from error
         migration = migrate(self.path, self.log_path, self.state_path) if is_first_release(self.path) else None
         store = open_log(self.log_path, self._identity, limits, on_begun=self._renew_origin)
         try:
-            store.log.distrust_if(set_back)
-            _raise_format(self.path, store.identity)
-            if not set_back:
+            store.log.distrust_if(rollback_reason)
+            _upgrade_format(self.path, store.identity)
+            if not rollback_reason:
                 self._failure = store.log.failure
         except BaseException:
             store.close()
@@ -234,17 +239,18 @@ class DataDirectory:
         return store
 
     def close(self) -> None:
-        """Let another process use the directory. Close the stores first."""
-        with suppress(StorageError):  # where a write has failed, nobody knows how far the log has come
+        """Release the directory lock. Close the stores first."""
+        with suppress(StorageError):  # after a failed write, the log's last transaction is unknown
             if self._failure is not None:
                 self._failure.refuse()
                 self._renew_origin()
         self._lock.release()
 
     def _renew_origin(self) -> None:
-        """A life has begun, or has ended: what was copied before is older. A disk without room is no reason not to.
+        """Rewrite the ``origin`` file at startup and shutdown, so that earlier copies are recognised as stale.
 
-        Of a log that was set back it goes on to say how far that had come.
+        Write errors such as a full disk are ignored. If the log was rolled back, the file is left alone, so that it
+        still shows how far the log had advanced.
         """
         if self._failure is not None:
             with suppress(OSError):
@@ -252,9 +258,9 @@ class DataDirectory:
 
 
 def read_identity(path: Path) -> Identity | None:
-    """Who the identity file says the directory belongs to, or None if that file is damaged: the log has a second copy.
+    """Read the ``identity`` file. Return None if it is corrupt, in which case the log has a second copy.
 
-    Raises ``StorageError`` if it has another format.
+    Raises ``StorageError`` if the file has an unsupported format version.
     """
     try:
         return decode_identity((path / IDENTITY_FILE).read_bytes())
@@ -265,48 +271,53 @@ def read_identity(path: Path) -> Identity | None:
 
 
 def make_folder(path: Path) -> None:
-    """Make ``path`` and what lacks above it, each name durable before anything is in the folder. Raises ``OSError``."""
+    """Create ``path`` and any missing parents, and fsync each new directory entry. Raises ``OSError``."""
     absent = [folder for folder in (path, *path.parents) if not folder.exists()]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     for folder in absent or [path]:
         sync_folder(folder.parent)
 
 
-def _refuse_contents(path: Path) -> None:
+def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
     if (path / IDENTITY_FILE).exists():
         identity = read_identity(path)
         owner = f"node {node_name(identity.node)} of cluster {identity.cluster.hex()}" if identity else "a node"
+        if is_restoring:
+            raise Refused(f"{path} is already formatted for {owner}. {_RESTORE_NEEDS_EMPTY}")
         raise Refused(
             f"{path} is already formatted for {owner}; start it with `replog serve`. "
-            "If that node is to be replaced, give the new one an empty directory."
+            "To replace that node, give the new node an empty directory."
         )
     names = sorted(os.listdir(path))
     if FOUNDING_FILE in names:
         raise Refused(f"{path}: {_HALF_RESTORED}")
+    if names and is_restoring:
+        raise Refused(f"{path} is not empty (it has {', '.join(names[:3])}). {_RESTORE_NEEDS_EMPTY}")
     if LOG_FOLDER in names:
         raise Refused(
-            f"{path} has a log and no {IDENTITY_FILE}: formatting was interrupted, or that file is lost. If the node "
-            "never ran, remove the directory and format it again; otherwise "
+            f"{path} has a log but no {IDENTITY_FILE} file: formatting was interrupted, or the file was lost. If the "
+            "node never ran, remove the directory and format it again; otherwise "
             'see "replace a dead node" in docs/OPERATING.md.'
         )
     if names:
-        raise Refused(f"{path} is not empty (it has {', '.join(names[:3])}); name an empty or absent directory.")
+        raise Refused(f"{path} is not empty (it has {', '.join(names[:3])}); specify an empty or new directory.")
 
 
 def write_origin(path: Path) -> None:
-    """Say which file the log is, how far it had come, and which file says so; all durable by now. Raises ``OSError``.
+    """Durably write the ``origin`` file, which detects copies of the directory. Raises ``OSError``.
 
-    A copy has another log. Who copies an older state over the files of a directory leaves them the same files; but an
-    older log has not come so far, and older words about it name another file than they are in: that is made anew with
-    each start and each clean stop.
+    The file holds the log's inode, the log's last transaction number, and the file's own inode. In a copied directory
+    the log has another inode. Copying old files over the directory keeps the inodes, but then the log has a lower
+    transaction number, or the old ``origin`` text names the wrong inode for itself: the file is recreated at every
+    start and every clean stop.
     """
     log_path = path / LOG_FOLDER / DATA_FILE
-    told = _inode_of(log_path) + b"after transaction %d\n" % _transaction_of(log_path)
-    write_durably(path / ORIGIN_FILE, lambda descriptor: told + b"told by " + _inode(descriptor))
+    recorded = _inode_of(log_path) + b"after transaction %d\n" % _transaction_of(log_path)
+    write_durably(path / ORIGIN_FILE, lambda descriptor: recorded + b"told by " + _inode(descriptor))
 
 
 def _transaction_of(log_path: Path) -> int:
-    """The log's last one; 0 where its root pages can't be read: opening it says why."""
+    """Return the log's last transaction number, or 0 if its root pages are corrupt (opening the log reports that)."""
     with log_path.open("rb") as file:
         try:
             return newest_transaction(
@@ -325,10 +336,10 @@ def _inode_of(path: Path) -> bytes:
 
 
 def _inode(descriptor: int) -> bytes:
-    """A file's inode and its generation: they stay when a directory is renamed or its disk mounted elsewhere.
+    """Return a file's inode number and generation as text. Both survive a rename or a remount.
 
-    A copy has another inode, or, if the original was deleted first, perhaps the same one in another generation. File
-    systems that know no generations (tmpfs) leave it at 0.
+    A copy has another inode number or, if the original was deleted first, another generation. The generation is 0 on
+    file systems that have none (tmpfs).
     """
     try:
         (generation,) = struct.unpack_from("=I", fcntl.ioctl(descriptor, _GET_INODE_GENERATION, bytes(8)))
@@ -338,65 +349,76 @@ def _inode(descriptor: int) -> bytes:
 
 
 def _refuse_copy(path: Path) -> str:
-    """An absent origin is taken for the word of a person that this copy is the only one.
+    """Raise ``Refused`` if the directory is a copy. Return a reason to abstain if the log was rolled back, or ``""``.
 
-    Returns why the log can't be trusted, if it is an older one: that is said again until the log itself has it.
+    A missing ``origin`` file means that the operator has confirmed this copy to be the only one. The reason is returned
+    at every start until the log has stored it.
     """
     origin_path = path / ORIGIN_FILE
     if not (path / LOG_FOLDER / DATA_FILE).is_file():
-        return ""  # opening the log says so
+        return ""  # opening the log reports the missing file
     settle(origin_path)
     try:
         compare_origin(path)
     except FileNotFoundError:
         return ""
-    told = (path / ORIGIN_FILE).read_bytes().partition(b"after transaction ")[2].split(b"\n")[0]
-    if told.isdigit() and 0 < _transaction_of(path / LOG_FOLDER / DATA_FILE) < int(told):
-        return f"the log was set back: an older copy was written over it, which had come to transaction {int(told)}"
+    recorded = (path / ORIGIN_FILE).read_bytes().partition(b"after transaction ")[2].split(b"\n")[0]
+    if recorded.isdigit() and 0 < _transaction_of(path / LOG_FOLDER / DATA_FILE) < int(recorded):
+        return (
+            f"the log was rolled back: an older copy was written over it, which had come to transaction {int(recorded)}"
+        )
     return ""
 
 
 def compare_origin(path: Path) -> None:
-    """Raises ``Refused`` if the directory is not as its node left it; ``FileNotFoundError``: nothing is said of it."""
+    """Raise ``Refused`` if the ``origin`` file shows that the directory is a copy or was overwritten with one.
+
+    Raises ``FileNotFoundError`` if there is no ``origin`` file.
+    """
     origin_path = path / ORIGIN_FILE
     log_path = path / LOG_FOLDER / DATA_FILE
-    told, _, teller = origin_path.read_bytes().partition(b"told by ")
-    log_inode = told.partition(b"after transaction ")[0]
-    if log_inode == _inode_of(log_path) and teller and teller != _inode_of(origin_path):
+    recorded, _, origin_inode = origin_path.read_bytes().partition(b"told by ")
+    log_inode = recorded.partition(b"after transaction ")[0]
+    if log_inode == _inode_of(log_path) and origin_inode and origin_inode != _inode_of(origin_path):
         raise Refused(
-            f"an older copy of {path} was written over it, as {origin_path} shows: it may have "
-            "forgotten what the node promised and acknowledged since. If the newer files are anywhere, put them back; "
-            "else `replog rejoin` brings the node back with its state, while a quorum of the others runs."
+            f"an older copy of {path} was written over it, as {origin_path} shows. The copy may lack writes that "
+            "the node has acknowledged. If the newer files still exist, put them back. Otherwise run `replog rejoin`, "
+            "which keeps the node's state, while a quorum of the other nodes is running."
         )
     if log_inode != _inode_of(log_path):
         raise Refused(
             f"{path / LOG_FOLDER / DATA_FILE} is not the file that was formatted: {path} is a copy, or was restored "
-            "from a backup. A copy may have forgotten what the node promised since it was made, so it must not take "
-            f"the node's place. If the node has not run since, and the original is gone, delete {origin_path} and "
-            f"start again, and never use the original any more; otherwise {_REPLACE}."
+            "from a backup. A copy may lack promises that the node made later, so the node must not start from it. "
+            f"If the node has not run since the copy was made and the original is gone, delete {origin_path}, "
+            f"restart the node and never use the original again; otherwise {_REPLACE}."
         )
 
 
-def _raise_format(path: Path, identity: Identity) -> None:
-    """The log is of this format, and then the file that says so follows it (J19). Raises ``StorageError``."""
+def _upgrade_format(path: Path, identity: Identity) -> None:
+    """Upgrade the ``identity`` file to the current format, after the log (J19). Raises ``StorageError``."""
     try:
-        if is_of_format_before((path / IDENTITY_FILE).read_bytes()):
+        if has_older_format((path / IDENTITY_FILE).read_bytes()):
             write_durably(path / IDENTITY_FILE, encode_identity(identity))
     except OSError as error:
-        lack = lacking_room(f"{path / IDENTITY_FILE} can't be written", error)
+        lack = exhaustion_error(f"{path / IDENTITY_FILE} can't be written", error)
         raise lack or StorageError(f"{path / IDENTITY_FILE} can't be written: {error}; check the disk.") from error
 
 
-def refuse_unformatted(path: Path) -> None:
-    """Raise ``Refused`` unless ``path`` was formatted; the message tells an empty folder from a foreign or half one."""
+def refuse_unformatted(path: Path, *, is_starting: bool = False) -> None:
+    """Raise ``Refused`` unless ``path`` is a formatted data directory.
+
+    Args:
+        is_starting: The caller wants to start a node, so the message may suggest ``replog init``. That advice would be
+            wrong for a command that reads existing data, such as ``replog verify``.
+    """
     if not (path / IDENTITY_FILE).exists():
-        refusal = Refused(_unformatted(path))
+        refusal = Refused(_describe_unformatted(path, is_starting=is_starting))
         raise refusal if path.exists() and (not path.is_dir() or os.listdir(path)) else refusal.passing()
 
 
 def refuse_unstartable(path: Path) -> None:
-    """Raise ``Refused`` where a node would, by what the directory says of itself; nothing is written."""
-    refuse_unformatted(path)
+    """Raise ``Refused`` if a node would refuse to start from ``path``. Nothing is written."""
+    refuse_unformatted(path, is_starting=True)
     _refuse_unfinished(path)
     with suppress(FileNotFoundError):
         compare_origin(path)
@@ -407,22 +429,26 @@ def _refuse_unfinished(path: Path) -> None:
         raise Refused(f"{path}: {_HALF_RESTORED}")
     if (path / REJOIN_FILE).exists():
         command = shlex.join(["replog", "rejoin", str(path)])
-        raise Refused(f"{path} is becoming another node's, and that was interrupted: run `{command}` again.")
+        raise Refused(f"{path}: a rejoin was interrupted; run `{command}` again.")
 
 
-def _unformatted(path: Path) -> str:
+def _describe_unformatted(path: Path, *, is_starting: bool) -> str:
     if path.exists() and not path.is_dir():
-        return f"{path} is no directory; name the one that `replog init` formatted."
+        return f"{path} is not a directory; specify the node's data directory."
     if not path.exists() or not os.listdir(path):
+        if not is_starting:
+            found = "is empty" if path.exists() else "does not exist"
+            return f"{path} is not a data directory of replog (it {found}); check the path and the mount."
+        command = f"{shlex.join(['replog', 'init', str(path)])} --node NODE --cluster NAME --member NODE=HOST:PORT ..."
         return (
-            f"{path} is not formatted; run `{shlex.join(['replog', 'init', str(path)])}` once, then start the node. "
-            "If it has run before, never do that: is its disk mounted?"
+            f"{path} is not formatted. If this node has run before, check that its disk is mounted and do not run "
+            f"`replog init`. If it is a new node, run `{command}` once, then start the node."
         )
     if (path / FOUNDING_FILE).exists():
         return f"{path}: {_HALF_RESTORED}"
     if (path / LOG_FOLDER).exists():
         return (
-            f"{path / IDENTITY_FILE} is missing. If formatting was interrupted, delete the directory and run "
-            f"`replog init` again; if this node has run before, {_REPLACE}."
+            f"{path / IDENTITY_FILE} is missing. If this node has run before, {_REPLACE}. "
+            "If formatting was interrupted, delete the directory and run `replog init` again."
         )
-    return f"{path} is not a data directory of replog (it has no {IDENTITY_FILE} file); name another, or an empty one."
+    return f"{path} is not a data directory of replog (it has no {IDENTITY_FILE} file); check the path."

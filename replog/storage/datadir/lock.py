@@ -1,8 +1,7 @@
-"""Who uses a folder: one process at a time, and no child of it.
+"""An exclusive lock (flock) that gives one process the use of a directory.
 
-The lock is the kernel's and ends with the process; the file says who has it.
-
-Never: be taken for long by who only looks.
+The kernel releases the lock when the process exits, and forked children do not keep it. The lock file contains the
+holder's process id. Read-only tools take the lock only for an instant, to test it.
 """
 
 from __future__ import annotations
@@ -21,28 +20,28 @@ LOCK_FILE: Final = "lock"
 
 
 class DirectoryLock:
-    """Says that this process uses a directory, and no child of it.
+    """An exclusive lock on a directory, held by this process but not by its forked children.
 
-    Raises ``Refused`` if another process holds it.
+    Raises ``Refused`` if the directory is already locked.
     """
 
     def __init__(self, path: Path) -> None:
         lock_path = path / LOCK_FILE
         self._descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        if not _took(self._descriptor):
+        if not _try_lock(self._descriptor):
             holder, taker = _holder(self._descriptor)
             self.release()
             if holder == str(os.getpid()):
                 raise Refused(
-                    f"{lock_path} is held by this very process, which uses the directory already. Wait until it has "
-                    "ended that, or name another directory."
+                    f"{lock_path} is held by this very process: the directory is already open. Close it first, "
+                    "or use another directory."
                 )
-            heir = "" if holder == taker else f", which has it from process {taker} that is gone"
+            heir = "" if holder == taker else f", which inherited it from exited process {taker}"
             raise Refused(
-                f"{lock_path} is held by another process (id {holder}{heir}); one process uses such a folder at a "
-                "time. Stop that process, or name another directory."
+                f"{lock_path} is held by another process (id {holder}{heir}); only one process can use the directory "
+                "at a time. Stop that process, or use another directory."
             ).passing()
-        try:  # never shorter in between: on a full disk somebody else would have the room
+        try:  # write before truncating: on a full disk, another process could take the freed block
             os.ftruncate(self._descriptor, os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0))
         except OSError:
             self.release()
@@ -50,16 +49,16 @@ class DirectoryLock:
         own(self)
 
     def release(self) -> None:
-        """At once, or when every child that holds it too is gone."""
+        """Close the lock file. The lock is released once no forked child has the file open either."""
         close_descriptor(self._descriptor)
         self._descriptor = -1
 
     on_forked = release
-    """The lock is the open file's, so a child that closes its own leaves the parent's as it is."""
+    """Close a forked child's descriptor. The lock belongs to the open file, so the parent keeps it."""
 
 
-def _took(descriptor: int) -> bool:
-    """For this process now. Who only looks has it for a moment (``holder_of``), and keeps no node from starting."""
+def _try_lock(descriptor: int) -> bool:
+    """Try to take the lock. Retry briefly, so that a concurrent ``holder_of`` cannot make a node's start fail."""
     for pause_s in (0.0, 0.01, 0.05):
         time.sleep(pause_s)
         with suppress(BlockingIOError):
@@ -69,14 +68,14 @@ def _took(descriptor: int) -> bool:
 
 
 def _holder(descriptor: int) -> tuple[str, str]:
-    """Ids of who holds the lock and of who took it: a child that outlives its parent may have it from there."""
+    """Return the ids of the process that holds the lock and the one that took it; a child may have inherited it."""
     taker = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
     holders = _processes_with(os.fstat(descriptor))
     return (taker if taker in holders or not holders else holders[0]), taker
 
 
 def _processes_with(file: os.stat_result) -> list[str]:
-    """Other processes that have it open, as far as this one may see that."""
+    """Return the ids of the other processes that have ``file`` open, as far as ``/proc`` shows them."""
     return [process.name for process in Path("/proc").glob("[0-9]*") if _has_open(process, file)]
 
 
@@ -85,7 +84,7 @@ def _has_open(process: Path, file: os.stat_result) -> bool:
         return False
     try:
         return any(_is_same(descriptor, file) for descriptor in (process / "fd").iterdir())
-    except OSError:  # gone, or somebody else's
+    except OSError:  # the process has exited, or belongs to another user
         return False
 
 
@@ -97,7 +96,7 @@ def _is_same(descriptor: Path, file: os.stat_result) -> bool:
 
 
 def holder_of(path: Path) -> str:
-    """Process id of the node that uses the directory; empty: nobody does. The lock is tried for a moment."""
+    """Return the id of the process that has locked the directory, or ``""``. Briefly takes a shared lock."""
     try:
         descriptor = os.open(path / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:

@@ -50,7 +50,7 @@ _SESSION_PREFIX: Final = b"session/"
 
 @attrs.frozen
 class Migration:
-    """Where a migrated directory stood.
+    """The position of a data directory at the time of its migration.
 
     Attributes:
         applied_through: The last slot in the state on disk.

@@ -1,13 +1,15 @@
-"""A directory whose log can't be trusted becomes that of a new node, and keeps its state.
+"""Convert a data directory with an untrustworthy log into that of a new node, keeping the applied state.
 
-What its node promised and accepted goes with the log; the state holds nothing but what was chosen. So the new node
-begins as one does that has just received a state from a peer, only that it had it already.
+The old node's promises and accepted values are discarded with the log. The state holds only chosen commands, so the new
+node starts as if it had just installed a snapshot. It must never vote under the old node's id (P9).
 
-The steps, each durable before the next, so that whoever is killed between two begins again with the first one that was
-not done: a note says who the directory is becoming, and from then on no node starts from it; the members change; the
-log is made anew, for the new node; origin and identity are written; the note goes.
+Each step is durable before the next begins, and an interrupted rejoin resumes at the first incomplete step:
 
-Never: let a node start that could speak for the one before it (P9).
+1. Write the ``rejoin`` marker file with the new identity. A node refuses to start while it exists.
+2. Change the cluster's membership.
+3. Recreate the log for the new node.
+4. Write the ``origin`` and ``identity`` files.
+5. Remove the marker.
 """
 
 from __future__ import annotations
@@ -46,14 +48,14 @@ from .migration import refuse_first_release
 _KEY: Final = REJOIN_FILE.encode()
 
 
-class Becoming(msgspec.Struct, array_like=True, frozen=True):
-    """Who a directory was, and who it is becoming.
+class RejoinMarker(msgspec.Struct, array_like=True, frozen=True):
+    """The contents of the ``rejoin`` marker file: the directory's old and new identity.
 
-    Parameters
-    ----------
-    was: whose it was, and its incarnation.
-    was_voter: whether that node had a vote.
-    identity: the new one, as it is stored.
+    Attributes:
+        was: The old node's id.
+        was_incarnation: The old node's incarnation.
+        was_voter: Whether the old node was a voter.
+        identity: The new identity, encoded.
     """
 
     was: NodeId
@@ -63,16 +65,14 @@ class Becoming(msgspec.Struct, array_like=True, frozen=True):
 
 
 class RejoiningDirectory:
-    """A formatted directory, locked as long as the block lasts.
+    """A data directory that is locked for a rejoin until the ``with`` block ends.
 
-    Parameters
-    ----------
-    path: of the data directory.
+    Args:
+        path: The data directory.
 
-    Raises
-    ------
-    Refused: it is not formatted, its identity is damaged, or another process uses it.
-    StorageError: it can't be read.
+    Raises:
+        Refused: The directory is not formatted, has a corrupt identity, or is in use.
+        StorageError: The directory cannot be read.
     """
 
     def __init__(self, path: Path) -> None:
@@ -90,11 +90,11 @@ class RejoiningDirectory:
         if owner is None:
             self._lock.release()
             raise Refused(
-                f"{path / IDENTITY_FILE} is damaged, so nobody can say whose directory this was: let its machine join "
-                "with an empty one (`replog join`)."
+                f"{path / IDENTITY_FILE} is corrupt, so the directory's node is unknown. Join the cluster "
+                "with an empty directory instead (`replog join`)."
             )
         self.owner: Identity = owner
-        """Who it belongs to at the moment."""
+        """The identity that the directory currently has."""
 
     def __enter__(self) -> RejoiningDirectory:
         return self
@@ -106,32 +106,36 @@ class RejoiningDirectory:
 
     @property
     def identity(self) -> Identity:
-        """Of the node that the directory is becoming."""
+        """The identity that the directory will have after the rejoin."""
         assert self.becoming is not None
         return decode_identity(self.becoming.identity)
 
     def note(self, node: NodeId, membership: Membership) -> None:
-        """It is becoming that of ``node``: from here on no node starts from it. Raises ``StorageError``."""
+        """Write the ``rejoin`` marker for the new id ``node``, which blocks startup. Raises ``StorageError``."""
         owner = self.owner
         identity = Identity(owner.cluster, node, secrets.token_bytes(16), membership)
         was_voter = membership.is_voter(owner.node)
-        becoming = Becoming(owner.node, owner.incarnation, was_voter, encode_identity(identity))
+        becoming = RejoinMarker(owner.node, owner.incarnation, was_voter, encode_identity(identity))
         with _disk_errors(self.path):
             write_durably(self.path / REJOIN_FILE, seal(_KEY, msgspec.msgpack.encode(becoming)))
         self.becoming = becoming
 
     def withdraw(self) -> None:
-        """It stays what it is. Raises ``StorageError``."""
+        """Remove the ``rejoin`` marker, leaving the current identity in place. Raises ``StorageError``."""
         with _disk_errors(self.path):
             (self.path / REJOIN_FILE).unlink(missing_ok=True)
             sync_folder(self.path)
         self.becoming = None
 
     def become(self, membership: Membership, genesis: bytes = b"") -> Identity:
-        """The members know the new node: its log begins, empty, beside the state as it is.
+        """Finish the rejoin after the membership change: create an empty log and identity, and keep the state.
 
-        ``membership``: the one that it is a learner of. ``genesis``: see ``storage.datadir.genesis``. Raises
-        ``StorageError``.
+        Args:
+            membership: The membership that includes the new node as a learner.
+            genesis: The cluster's genesis, if known (see ``storage.datadir.genesis``).
+
+        Raises:
+            StorageError: The directory cannot be written.
         """
         noted = self.identity
         identity = Identity(noted.cluster, noted.node, noted.incarnation, membership)
@@ -149,23 +153,23 @@ class RejoiningDirectory:
         self.owner = identity
         return identity
 
-    def _read_note(self) -> Becoming | None:
+    def _read_note(self) -> RejoinMarker | None:
         try:
             data = (self.path / REJOIN_FILE).read_bytes()
         except FileNotFoundError:
             return None
         try:
-            return msgspec.msgpack.decode(unseal(_KEY, data), type=Becoming)
+            return msgspec.msgpack.decode(unseal(_KEY, data), type=RejoinMarker)
         except (Damaged, msgspec.DecodeError) as error:
             raise Refused(
-                f"{self.path / REJOIN_FILE} is damaged ({error}): see in `replog member list` which node joined from "
-                "this machine last, remove it, and let the machine join with an empty directory."
+                f"{self.path / REJOIN_FILE} is corrupt ({error}). Use `replog member list` to find the node that last "
+                "joined from this machine, remove that node, and join with an empty directory."
             ) from error
 
 
 @contextmanager
 def _disk_errors(path: Path) -> Iterator[None]:
-    """What the system says becomes an error that names the directory."""
+    """Convert an ``OSError`` into a replog error that names the directory."""
     try:
         yield
     except OSError as error:

@@ -1,1 +1,1 @@
-"""Files, whoever's they are: the structure of LMDB's pages, durability, space."""
+"""File utilities: atomic writes with fsync, checksummed headers, preallocation and fail-stop write errors."""

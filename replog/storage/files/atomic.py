@@ -1,4 +1,4 @@
-"""Small files and names that last: all of a file or what was there before, whenever the power fails."""
+"""Write small files atomically and durably: after a power failure, a file has either its old or its new contents."""
 
 from __future__ import annotations
 
@@ -10,21 +10,19 @@ from replog.errors import Refused
 
 
 def open_anew(path: Path) -> int:
-    """A descriptor of a new file, to write to, that nobody but its owner may read.
+    """Create a file that only its owner can read, and return a descriptor for writing. Raises ``OSError``.
 
-    What has its name is unlinked and not written over: others may have that open, or may read it, and a link would
-    lead elsewhere. Raises ``OSError``.
+    An existing file is unlinked rather than overwritten, because it could be open elsewhere, readable by others, or a
+    symbolic link.
     """
     path.unlink(missing_ok=True)
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
 
 def write_durably(path: Path, data: bytes | Callable[[int], bytes]) -> None:
-    """Put ``data`` into the file ``path``, made or replaced as a whole; it is durable when this returns.
+    """Create or replace the file ``path`` atomically: write a temporary file, fsync, rename, fsync the directory.
 
-    ``data`` may depend on the file that it comes to, of which it is given a descriptor.
-
-    It is written beside its place first, so that a crash leaves the file before it, or none. Raises ``OSError``.
+    ``data`` may be a function that computes the contents from the new file's descriptor. Raises ``OSError``.
     """
     partial = path.with_name(f"{path.name}.partial")
     descriptor = open_anew(partial)
@@ -38,29 +36,28 @@ def write_durably(path: Path, data: bytes | Callable[[int], bytes]) -> None:
 
 
 def replaceable(path: Path, beginning: bytes) -> Path:
-    """Where to write a file that somebody named: ``path``, or what that is a link to.
+    """Check that a user-specified output file is safe to replace, and return its path with symlinks resolved.
 
-    Its place is taken by a rename, which would put it in the place of a device or a folder as well.
+    The check is needed because a rename would also replace a device or a directory.
 
-    Raises
-    ------
-    Refused: something else is there than an empty file or one with this ``beginning``.
-    OSError: it can't be read.
+    Raises:
+        Refused: ``path`` exists and is neither an empty file nor a file that starts with ``beginning``.
+        OSError: The file cannot be read.
     """
     if path.is_symlink():
         path = path.resolve()
     if path.exists():
         if not path.is_file():
-            raise Refused(f"{path} is there already, and is no file that could be replaced: name another one.")
+            raise Refused(f"{path} already exists and is not a regular file; specify another path.")
         with path.open("rb") as file:
             found = file.read(len(beginning))
         if found not in (b"", beginning):
-            raise Refused(f"{path} holds something else, which would be lost: name another file.")
+            raise Refused(f"{path} contains other data, which would be overwritten; specify another file.")
     return path
 
 
 def write_at(descriptor: int, path: Path, data: bytes, position: int) -> None:
-    """Write all of ``data`` into the open file ``path``. Raises ``OSError``, which names it."""
+    """Write all of ``data`` at ``position``, continuing after short writes. An ``OSError`` names ``path``."""
     left = memoryview(data)
     try:
         while left:
@@ -72,7 +69,7 @@ def write_at(descriptor: int, path: Path, data: bytes, position: int) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Make the names in the folder ``path`` durable. Raises ``OSError``."""
+    """Fsync the directory ``path``, which makes its entries durable. Raises ``OSError``."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

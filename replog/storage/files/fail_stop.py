@@ -1,9 +1,7 @@
-"""The first write that fails is the last thing a store does; what belongs to one store shares one word of it.
+"""Fail-stop handling of write errors: after one failed write or fsync, a store refuses all further writes.
 
-The outcome of a write that failed is unknown, and the kernel has dropped the pages it could not write, so a second
-attempt would succeed and prove nothing (P1).
-
-Never: let a write be tried again.
+The outcome of a failed write is unknown, and the kernel has dropped the pages that it could not write. A retried fsync
+would therefore succeed without making the data durable (P1).
 """
 
 from __future__ import annotations
@@ -15,25 +13,25 @@ from replog.process.resources import lacking
 
 
 class Failure:
-    """Whether a store has failed, and with what words."""
+    """The first write failure of a store, shared by all parts of that store."""
 
     def __init__(self) -> None:
         self._text = ""
 
     def refuse(self) -> None:
-        """Raise ``StorageError`` if anything has failed before."""
+        """Raise ``StorageError`` if an earlier write has failed."""
         if self._text:
             raise StorageError(self._text)
 
     def of(self, path: Path, error: BaseException) -> ReplogError:
-        """What to raise where a write to the file ``path`` failed, and from now on.
+        """Record that a write to ``path`` failed, and return the exception to raise.
 
-        Raises ``error`` itself if a signal's handler raised it in the middle of the write: no disk is at fault.
+        Re-raises ``error`` itself if it is not an ``Exception``, such as a ``KeyboardInterrupt`` during the write.
         """
         if not isinstance(error, Exception):
             self._text = self._text or (
                 f"{path}: a write was interrupted ({error!r}); whether it is durable is unknown, so this replica must "
-                "end. Start it again: it goes on from what is durable."
+                "stop. Start it again: it recovers from the data on disk."
             )
             raise error
         what = f"{path}: a write failed, and whether it is durable is unknown"
@@ -43,6 +41,6 @@ class Failure:
             return lack
         self._text = self._text or (
             f"{path}: a write failed ({error}); whether it is durable is unknown, so this process "
-            "must end. Check the disk (dmesg, free space), then start the node again: it goes on from what is durable."
+            "must exit. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         )
         return StorageError(self._text)

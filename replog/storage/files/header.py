@@ -1,9 +1,8 @@
-"""Files that say what they are: behind a title and a line of JSON stands the sha256 of both, then spaces to the end of
-the page, then the contents.
+"""The self-describing header page of backup and archive files.
 
-A person can read it with ``head``, and a file that has its page is whole, since the page is written last.
-
-Never: take a page for sound that has one byte changed.
+The page has a title line, a line of JSON and the SHA-256 of both, padded with spaces. The file's contents follow. An
+operator can read the header with ``head``. It is written last, so a file that has a header is complete. Reading detects
+a change to any byte of the page, including the padding.
 """
 
 from __future__ import annotations
@@ -23,40 +22,39 @@ _T = TypeVar("_T", bound=msgspec.Struct)
 
 
 def beginning_of(kind: str) -> bytes:
-    """What every file of this kind begins with, whatever its version."""
+    """Return the prefix that every file of this kind starts with, in any version."""
     return f"replog {kind} ".encode()
 
 
 def encode_page(kind: str, version: int, facts: msgspec.Struct) -> bytes:
-    """The first page of a file of this kind."""
-    told = b"%s%d\n" % (beginning_of(kind), version) + msgspec.json.encode(facts) + b"\n"
-    page = told + hashlib.sha256(told).hexdigest().encode() + b"\n"
+    """Encode the header page for a file of this kind."""
+    text = b"%s%d\n" % (beginning_of(kind), version) + msgspec.json.encode(facts) + b"\n"
+    page = text + hashlib.sha256(text).hexdigest().encode() + b"\n"
     assert len(page) <= PAGE_BYTES, len(page)
     return page.ljust(PAGE_BYTES)
 
 
 def read_page(descriptor: int, path: Path, kind: str, version: int, facts: type[_T]) -> tuple[_T, str]:
-    """The facts of the file ``path``, and the sha256 of its page in hex.
+    """Read and verify a file's header page. Return its decoded JSON and its SHA-256 in hex.
 
-    Raises
-    ------
-    Refused: it is no such file, or one of another version.
-    Damaged: its page is not as it was written.
-    OSError: it can't be read.
+    Raises:
+        Refused: The file is of another kind or version.
+        Damaged: The header is corrupt.
+        OSError: The file cannot be read.
     """
     try:
         page = os.pread(descriptor, PAGE_BYTES, 0)
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from None
-    title, told, checksum = (*page.split(b"\n", 3)[:3], b"", b"", b"")[:3]
+    title, text, checksum = (*page.split(b"\n", 3)[:3], b"", b"", b"")[:3]
     begin = beginning_of(kind)
     if not title.startswith(begin):
-        raise Refused(f"{path} is no {kind} of replog, or its first bytes are damaged.")
-    expected = hashlib.sha256(title + b"\n" + told + b"\n").hexdigest()
-    if checksum != expected.encode() or page != b"\n".join((title, told, checksum, b"")).ljust(PAGE_BYTES):
-        raise Damaged(f"{path} is damaged in its first page, which says what it is.")
+        raise Refused(f"{path} is not a replog {kind}, or its first bytes are corrupt.")
+    expected = hashlib.sha256(title + b"\n" + text + b"\n").hexdigest()
+    if checksum != expected.encode() or page != b"\n".join((title, text, checksum, b"")).ljust(PAGE_BYTES):
+        raise Damaged(f"{path} is corrupt in its first page (the header).")
     if title != begin + str(version).encode():
         raise Refused(
-            f"{path} is a {title.decode()[7:]}, and this release reads {kind} {version}: use the one that made it."
+            f"{path} is a {title.decode()[7:]}, and this release reads {kind} {version}: use the release that wrote it."
         )
-    return msgspec.json.decode(told, type=facts), expected
+    return msgspec.json.decode(text, type=facts), expected

@@ -1,7 +1,4 @@
-"""Takes blocks of a disk ahead of use, so that a full disk is noticed before a commit is tried and not within one.
-
-Never: write anything into them but zeros.
-"""
+"""Preallocate disk blocks, so that a full disk is detected before a commit starts rather than during it."""
 
 from __future__ import annotations
 
@@ -15,37 +12,38 @@ from replog.errors import Lacking
 from replog.process.resources import lacking
 
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-"""What the system says where a disk, a quota or a limit of files leaves no room."""
-DISK_FULL: Final = "its disk is full, or what this user may have of it is used up"
-"""A quota of the system looks like a disk that has room, until it is refused."""
+"""The error numbers for a full disk, an exhausted quota and an exceeded file size limit."""
+DISK_FULL: Final = "its disk is full, or this user's disk quota is used up"
+"""The text for a failed allocation. It mentions quotas because the disk may still report free space."""
 _ZEROS: Final = bytes(2**20)
 
 
 def is_of_no_space(error: BaseException | None) -> bool:
-    """Whether this error, or what it came from, says that there is no room; LMDB has only the system's words for it."""
+    """Return whether ``error`` or one of its causes means a full disk. Compares text, because LMDB gives no errno."""
     while error is not None and not any(os.strerror(code) in str(error) for code in NO_SPACE):
         error = error.__cause__
     return error is not None
 
 
-def lacking_room(what: object, error: BaseException) -> Lacking | None:
-    """``lacking``, where a file is made anew: nothing that is stored was written over, so no room is a lack as well."""
+def exhaustion_error(what: object, error: BaseException) -> Lacking | None:
+    """Return a ``Lacking`` error if ``error`` means a full disk or another exhausted resource, or else None.
+
+    Use this when creating a file: no stored data was overwritten, so a full disk is not a storage failure.
+    """
     if is_of_no_space(error):
-        return Lacking(f"{what}: {DISK_FULL}. Nothing stored is at fault: make room, then start again.")
+        return Lacking(f"{what}: {DISK_FULL}. Nothing stored is at fault: free some space, then start again.")
     return lacking(what, error)
 
 
-def take_blocks(descriptor: int, offset: int, count: int, *, is_written: bool) -> bool:
-    """Make the file reach from ``offset``, its end, over ``count`` bytes more; False if the disk has no space for them.
+def allocate_blocks(descriptor: int, offset: int, count: int, *, is_written: bool) -> bool:
+    """Extend a file that ends at ``offset`` by ``count`` bytes. Return False if the disk is full.
 
-    Parameters
-    ----------
-    is_written: write them too, as zeros. A synchronous write into blocks that were never written makes the file system
-        commit its journal as well, which can take as long again.
+    Args:
+        is_written: Also fill the blocks with zeros. A synchronous write to a never-written block forces a commit of the
+            file system's journal, which can double its latency.
 
-    Raises
-    ------
-    OSError: the disk failed otherwise.
+    Raises:
+        OSError: Any other disk error.
     """
     try:
         os.posix_fallocate(descriptor, offset, count)
@@ -58,16 +56,15 @@ def take_blocks(descriptor: int, offset: int, count: int, *, is_written: bool) -
     return True
 
 
-def are_blocks_given(folder: Path, offset: int, count: int) -> bool:
-    """Whether a file in ``folder`` that ends at ``offset`` could have ``count`` bytes more.
+def can_allocate(folder: Path, offset: int, count: int) -> bool:
+    """Return whether a file in ``folder`` that ends at ``offset`` could grow by ``count`` bytes.
 
-    The room that the system tells is the disk's. What a quota or a limit of files leaves of it shows only when some is
-    taken.
+    This allocates a temporary file, because ``statvfs`` does not reflect quotas or file size limits.
     """
     try:
         with tempfile.TemporaryFile(dir=folder) as file:
-            return take_blocks(file.fileno(), offset, count, is_written=False)
-    except OSError:  # a disk that fails says so where it is written to
+            return allocate_blocks(file.fileno(), offset, count, is_written=False)
+    except OSError:  # a disk failure is reported by the next real write
         return False
 
 

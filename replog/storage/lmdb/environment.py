@@ -1,6 +1,6 @@
-"""How an LMDB environment is opened, by its owner and by whoever only looks at it, and how its commits are finished.
+"""Open, resize and replace LMDB environments, for their owner and for read-only tools.
 
-Never: know what a record means.
+``open_environment`` sets the options that make every LMDB commit fsync. Nothing here interprets records.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ DATA_FILE: Final = "data.mdb"
 _TREES_MAX: Final = 2
 READERS_FILE: Final = "lock.mdb"
 READERS_MAX: Final = 1024
-"""Read transactions at a time, of all processes: the owner needs a handful, each that looks needs one."""
+"""The limit on concurrent read transactions across all processes. The node needs a few, and each tool one."""
 _READER_BYTES: Final = 64
-"""In the table of readers, a line of the processor's cache each; its head has two."""
+"""The size of one entry in LMDB's reader table (one cache line). The table's header takes two more."""
 _BEGINNING_BYTES: Final = READERS_MAX * _READER_BYTES + 2**16
 _FULL_TRIES: Final = 50
 _FULL_PAUSE_S: Final = 0.01
-_HELD_TRIES: Final = 500
-_HELD_PAUSE_S: Final = 0.001
+_LOCK_TRIES: Final = 500
+_LOCK_PAUSE_S: Final = 0.001
 _SPARE_READS: Final = 2
-"""Handles of read transactions that LMDB keeps for the next ones."""
+"""The number of finished read transactions that py-lmdb caches for reuse."""
 
 
 def whole_pages(size: int) -> int:
-    """``size`` rounded up to whole pages of the system: LMDB keeps the size of its map as it is given."""
+    """Round ``size`` up to a multiple of the OS page size; LMDB does not round its map size itself."""
     return -(-size // mmap.PAGESIZE) * mmap.PAGESIZE
 
 
 def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
-    """Make ``commit`` the newest transaction; a crash leaves it unfinished, or done. Raises ``StorageError``."""
+    """Complete an interrupted commit by writing its root page. Safe against crashes. Raises ``StorageError``."""
     try:
         descriptor = os.open(data_path, os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -63,24 +63,26 @@ def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
 
 
 def open_environment(path: Path, map_bytes: int, *, is_readonly: bool = False) -> lmdb.Environment:
-    """LMDB in the existing folder ``path`` with the settings that survive a power cut, whatever its defaults are.
+    """Open LMDB in the existing directory ``path``, with fsync of data and metadata on every commit.
 
-    Where this process has too little room for a map of ``map_bytes``, one that is as large as the file has to do: for
-    reading it is enough, and whoever writes asks for more.
+    If the process lacks the address space for ``map_bytes``, the map is only as large as the file. That is enough for
+    reading, and a writer enlarges the map later.
 
-    Raises ``lmdb.Error``, ``Lacking`` as ``begin_reading``, and ``OSError`` where there is no room for the table of
-    readers.
+    Raises:
+        lmdb.Error: LMDB cannot open the file.
+        Lacking: The reader table stays unavailable (see ``begin_reading``).
+        OSError: The disk has no space for the reader table.
     """
     if not is_readonly:
         _allocate_readers(path)
     try:
-        _find_room(map_bytes)
+        _probe_address_space(map_bytes)
     except OSError:
         data_path = path / DATA_FILE
         map_bytes = data_path.stat().st_size if data_path.exists() else 0
     begin = partial(
         lmdb.open,
-        os.fsencode(path),  # as text, LMDB takes only names that are UTF-8
+        os.fsencode(path),  # as a str, LMDB accepts only UTF-8 paths
         map_size=whole_pages(map_bytes),
         max_dbs=_TREES_MAX,
         max_readers=READERS_MAX,
@@ -94,14 +96,14 @@ def open_environment(path: Path, map_bytes: int, *, is_readonly: bool = False) -
         map_async=False,
         lib_version=0,
     )
-    return _patiently(str(path), begin)
+    return _retry_while_busy(str(path), begin)
 
 
 def make_environment(path: Path, map_bytes: int) -> lmdb.Environment:
-    """An empty one, to be filled with what little each store begins with; otherwise as ``open_environment``.
+    """Create an empty LMDB environment, with the options of ``open_environment``.
 
-    LMDB calls a write that a full disk cuts short an I/O error, so whether there is room shows before. Raises
-    ``OSError`` if there is none.
+    Checks for free space first and raises ``OSError`` if there is none, because LMDB reports a short write on a full
+    disk as an I/O error.
     """
     with tempfile.TemporaryFile(dir=path) as file:
         os.posix_fallocate(file.fileno(), 0, _BEGINNING_BYTES)
@@ -109,52 +111,56 @@ def make_environment(path: Path, map_bytes: int) -> lmdb.Environment:
 
 
 def put_in_place(new_path: Path, data_path: Path) -> None:
-    """Give the closed file ``new_path`` the name ``data_path``; the folder is synced by the caller. Raises ``OSError``.
+    """Replace the LMDB file ``data_path`` with the closed file ``new_path``. The caller must fsync the directory.
 
-    Whoever looks at the old file keeps the table of readers open, and in there stands the number of its last
-    transaction: LMDB would look for that one in the new file. So the table goes as well, before the rename, since a
-    crash may come behind it. Nobody begins to look in between: he would be in a table that the owner does not see, and
-    what he reads would be written over. Where he could not be kept out the table goes again, since he may have made it.
+    The reader table (``lock.mdb``) is removed too. A reader of the old file keeps that table alive, and it holds the
+    old file's last transaction number, which LMDB would look for in the new file. The table is removed before the
+    rename, in case of a crash right after it.
+
+    The directory lock keeps new readers out meanwhile. Such a reader would register in a table that the owner does not
+    see, and its pages could be overwritten. The lock is best effort, so the table is removed again after the rename.
+
+    Raises ``OSError``.
     """
     readers = data_path.with_name(READERS_FILE)
-    with held_folder(data_path.parent, fcntl.LOCK_EX):
+    with locked_directory(data_path.parent, fcntl.LOCK_EX):
         readers.unlink(missing_ok=True)
         os.replace(new_path, data_path)
         readers.unlink(missing_ok=True)
 
 
 @contextmanager
-def held_folder(path: Path, kind: int) -> Iterator[None]:
-    """Keep the environment in the folder ``path`` as it is: shared while a look begins, exclusively to replace it.
+def locked_directory(path: Path, kind: int) -> Iterator[None]:
+    """Lock an LMDB directory with flock: shared while a reader opens it, exclusive while its file is replaced.
 
-    It is the folder that is locked (``flock``): a file in there may be replaced, and closing one of LMDB's own would
-    let go of the locks that LMDB has on it. Raises ``OSError``.
+    The lock is on the directory because a file in it may be replaced, and because closing one of LMDB's files would
+    release LMDB's own locks on that file. Raises ``OSError``.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        with suppress(OSError):  # not everywhere can folders be locked: not on NFS
+        with suppress(OSError):  # some file systems, such as NFS, cannot lock directories
             _lock(descriptor, kind)
         yield
     finally:
         with suppress(OSError):
-            fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that was forked meanwhile has it open, too
+            fcntl.flock(descriptor, fcntl.LOCK_UN)  # unlock explicitly: a forked child may share the descriptor
         os.close(descriptor)
 
 
 def _lock(descriptor: int, kind: int) -> None:
-    """Who looks has time. A node goes on without the lock rather than wait for somebody who was stopped with it."""
+    """Wait for a shared lock indefinitely, but give up on an exclusive one: a stopped reader must not block a node."""
     if kind == fcntl.LOCK_SH:
         fcntl.flock(descriptor, kind)
         return
-    for _try in range(_HELD_TRIES):
+    for _try in range(_LOCK_TRIES):
         with suppress(BlockingIOError):
             fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
             return
-        time.sleep(_HELD_PAUSE_S)
+        time.sleep(_LOCK_PAUSE_S)
 
 
 def _allocate_readers(path: Path) -> None:
-    """LMDB maps this file and writes to it: where it finds no block behind a page, the system ends the process."""
+    """Preallocate LMDB's reader table. A write to an unallocated mapped page on a full disk would cause SIGBUS."""
     descriptor = os.open(path / READERS_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         os.posix_fallocate(descriptor, 0, _READER_BYTES * (READERS_MAX + 2))
@@ -163,28 +169,29 @@ def _allocate_readers(path: Path) -> None:
 
 
 def enlarge_map(env: lmdb.Environment, map_bytes: int) -> None:
-    """Give ``env``, which has no transaction open in this process, a larger map.
+    """Enlarge the memory map of ``env``, which must have no open transaction in this process.
 
-    LMDB lets go of the map that it has before it asks for the larger one, and where it does not get that nothing can be
-    read any more. So the room is looked for beforehand.
+    LMDB unmaps the old region first and becomes unusable if the new mapping fails, so this checks the address space
+    beforehand.
 
-    Raises ``AddressSpaceFull``: this process has no room for it, and everything is as it was.
+    Raises:
+        AddressSpaceFull: The process lacks the address space. Nothing was changed.
     """
     try:
-        _find_room(map_bytes - int(env.info()["map_size"]))
+        _probe_address_space(map_bytes - int(env.info()["map_size"]))
     except OSError as error:
-        what = f"{path_of(env)}: this process has no room for a map of {map_bytes:,} bytes"
+        what = f"{path_of(env)}: this process has no address space for a map of {map_bytes:,} bytes"
         raise AddressSpaceFull(str(lacking(what, error) or error)) from error
     env.set_mapsize(map_bytes)
 
 
-def _find_room(size: int) -> None:
-    """Raises ``OSError`` if this process has no room for twice ``size``: its other threads take some, too."""
+def _probe_address_space(size: int) -> None:
+    """Raise ``OSError`` unless twice ``size`` bytes can be mapped. The margin is for other threads."""
     mmap.mmap(-1, 2 * size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ).close()
 
 
 def path_of(env: lmdb.Environment) -> str:
-    """The folder that ``env`` is in, for a person; LMDB itself can say only names that are UTF-8."""
+    """Return the directory of ``env`` for use in messages, even if its name is not valid UTF-8."""
     try:
         return env.path()
     except UnicodeDecodeError as error:
@@ -192,40 +199,40 @@ def path_of(env: lmdb.Environment) -> str:
 
 
 def begin_reading(env: lmdb.Environment, tree: Any = None, *, buffers: bool = False) -> lmdb.Transaction[Any]:
-    """A read transaction, also where others that look are in the way for a moment.
+    """Begin a read transaction, retrying briefly if other readers make LMDB's reader table unavailable.
 
-    Raises ``lmdb.Error``, and ``Lacking`` if they do not let go.
+    Raises ``Lacking`` if the table stays unavailable, or ``lmdb.Error``.
     """
     begin = (lambda: env.begin(tree, buffers=True)) if buffers else (lambda: env.begin(tree))
-    return _patiently(path_of(env), begin, env.reader_check)
+    return _retry_while_busy(path_of(env), begin, env.reader_check)
 
 
-def _patiently(path: str, begin: Callable[[], _T], reader_check: Callable[[], int] = lambda: 0) -> _T:
-    """What ``begin`` returns, as soon as this process finds a place in the table of readers. See ``begin_reading``."""
+def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable[[], int] = lambda: 0) -> _T:
+    """Call ``begin``, and retry for about half a second while LMDB's reader table has no entry for this process."""
     reason = ""
     for _try in range(_FULL_TRIES):
         try:
             return begin()
         except lmdb.ReadersFullError:
             reason = (
-                f"{READERS_MAX:,} others read it at this moment. Nothing stored is at fault: let fewer look at it at a "
-                "time (`replog inspect`, `replog verify`)"
+                f"all {READERS_MAX:,} LMDB reader slots are in use. Nothing stored is at fault: run fewer concurrent "
+                "readers (`replog inspect`, `replog verify`)"
             )
-            if reader_check():  # the places of processes that were killed are free again
+            if reader_check():  # entries of dead processes were freed
                 continue
         except lmdb.Error as error:
             if lack_of(error) != errno.EAGAIN:
                 raise
             reason = (
-                f"a process in another container uses it and has the same id as this one, {os.getpid()}, so LMDB can't "
-                "tell them apart. Nothing stored is at fault: look at a node's directory from within its own container "
+                f"a process in another container uses it and has the same process id, {os.getpid()}, which LMDB does "
+                "not support. Nothing stored is at fault: inspect a node's directory from inside its own container "
                 "(`docker exec`), or while the node is stopped"
             )
         time.sleep(_FULL_PAUSE_S)
     raise Lacking(f"{path}: {reason}, then start again.")
 
 
-def is_looked_at(env: lmdb.Environment) -> bool:
-    """Whether a read transaction is open, of whatever process: pages that were freed since can't be used again."""
-    env.reader_check()  # who was killed holds nothing
+def has_open_readers(env: lmdb.Environment) -> bool:
+    """Return whether any process has a read transaction open, which stops LMDB from reusing freed pages."""
+    env.reader_check()  # drop the entries of dead processes
     return any(line.split()[-1].isdigit() for line in env.readers().splitlines()[1:])

@@ -1,8 +1,8 @@
-"""The two root pages of an LMDB file ("meta" pages): which of its trees is the newest, and how large a page is.
+"""Read and validate the two root pages of an LMDB file, which LMDB calls meta pages.
 
-A transaction becomes the newest by the write of one root page, number ``n`` on page ``n % 2``; the other one names the
-tree before it. So what a file says is a matter of these two numbers, and both are checked as LMDB 0.9 writes them
-(``mdb.c``: ``MDB_meta``, 64 bit, little-endian) before anything under them is believed.
+Transaction ``n`` commits by writing root page ``n % 2``; the other root page still points to the previous tree. The two
+transaction numbers thus decide which data is current. Both pages are checked against the format of LMDB 0.9
+(``MDB_meta`` in ``mdb.c``, 64-bit, little-endian) before any other page is trusted.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import attrs
 from replog.errors import Damaged
 
 PAGE_HEADER: Final = struct.Struct("<QHHHH")
-"""Number, pad, flags, lower, upper (an overflow page: its count in the last two)."""
+"""An LMDB page header: number, pad, flags, lower, upper. In an overflow page, the last two hold the page count."""
 TREE: Final = struct.Struct("<IHHQQQQQ")
 INTEGER_KEY: Final = 0x08
-"""Flag of a tree whose keys are numbers: the list of free pages."""
+"""The LMDB flag for a tree with integer keys. Only the free list has it."""
 
 _HEAD: Final = struct.Struct("<IIQQ")  # magic, version, address, size of the map
 _HEAD_AT: Final = 16
@@ -32,12 +32,12 @@ _DATA_VERSION: Final = 1
 _META_PAGE: Final = 0x08
 
 Read = Callable[[int, int], bytes]
-"""``read(offset, length)``: the bytes of the file there, fewer at its end."""
+"""``read(offset, length)`` returns that range of a file, or fewer bytes at the end of the file."""
 
 
 @attrs.frozen
 class Tree:
-    """One B-tree as its descriptor (``MDB_db``) says it is."""
+    """LMDB's descriptor of one B-tree (``MDB_db``)."""
 
     page_size: int
     flags: int
@@ -51,13 +51,12 @@ class Tree:
 
 @attrs.frozen
 class UnfinishedCommit:
-    """Bytes that would make the newest transaction of a file the one that its root page was not fit to name.
+    """The bytes that complete a commit whose tree is durable but whose root page has an old transaction number.
 
-    A commit whose last step fails, the write of a root page, leaves that page with the new tree under the number of an
-    old transaction: LMDB puts the number back so that nobody takes the commit for a success. The tree itself was made
-    durable before that step was tried. So the commit, whose outcome is unknown to whoever asked for it, is whole, and
-    finishing it is right; a root page whose number lost a bit looks the same, and then it must be finished, or a
-    transaction that was acknowledged would be forgotten (P1).
+    If the last step of a commit (the root page write) fails, LMDB restores the old transaction number but leaves the
+    page pointing to the new tree. That tree is already fsynced, and the caller treats the outcome as unknown, so
+    completing the commit is safe. A bit flip in the transaction number looks the same, and then the commit must be
+    completed, or an acknowledged transaction would be lost (P1).
     """
 
     transaction: int
@@ -67,7 +66,7 @@ class UnfinishedCommit:
 
 @attrs.frozen
 class Root:
-    """One of the two root pages."""
+    """One of the two root (meta) pages of an LMDB file, decoded."""
 
     page: int
     page_size: int
@@ -77,16 +76,15 @@ class Root:
     transaction: int
 
     def finished_as(self, transaction: int, last_page: int) -> UnfinishedCommit:
-        """What makes this root page name ``transaction``, whose tree stands under it already."""
+        """Return the write that makes this root page commit ``transaction``, whose tree it already points to."""
         return UnfinishedCommit(transaction, self.page * self.page_size + _END_AT, _END.pack(last_page, transaction))
 
 
 def read_roots(read: Read, size: int) -> tuple[Root, Root]:
-    """Check both root pages of a file of ``size`` bytes; returns the newest and the older one.
+    """Validate both root pages of an LMDB file of ``size`` bytes, and return them, newest first.
 
-    Raises
-    ------
-    Damaged: one is not as LMDB writes it, or their transactions are not neighbours.
+    Raises:
+        Damaged: A root page is invalid, or the two transaction numbers are not consecutive.
     """
     first = _read_root(read, size, 0, 0)
     second = _read_root(read, size, 1, first.page_size)
@@ -102,7 +100,7 @@ def read_roots(read: Read, size: int) -> tuple[Root, Root]:
 
 
 def newest_transaction(read: Read, size: int) -> int:
-    """The number of the last transaction, by the two root pages alone. Raises ``Damaged``."""
+    """Return the file's last transaction number, reading only the root pages. Raises ``Damaged``."""
     return read_roots(read, size)[0].transaction
 
 
@@ -129,6 +127,6 @@ def _check_root(root: Root, map_size: int) -> None:
     if page_size & (page_size - 1) or not 512 <= page_size <= 65536:
         raise Damaged(f"root page {root.page} names a page size of {page_size} bytes")
     if root.free.flags != INTEGER_KEY or root.main.flags != 0:
-        raise Damaged(f"root page {root.page} has flags no file of ours has")
+        raise Damaged(f"root page {root.page} has unexpected tree flags")
     if (root.last_page + 1) * page_size > map_size:
         raise Damaged(f"root page {root.page} names a map of {map_size} bytes and a last page {root.last_page}")

@@ -1,11 +1,8 @@
-"""Makes durable what an earlier process left in the kernel's memory, before anybody relies on it (P1).
+"""Fsync a file and evict it from the page cache at startup, so that a node reads only durable data (P1).
 
-A process that is killed between a write and its sync leaves behind what a new process reads as if it were on the disk,
-and a power cut then takes back. A sync that failed is worse: the kernel told the process that has ended, keeps the
-lost pages as if they were written, and calls the next sync a success. So whoever opens a file first settles it:
-everything written is synced, and the kernel's copy is let go of, so that what is read is what the disk holds.
-
-Never: decide what a file means.
+If a process is killed between a write and its fsync, the next process reads that data from the page cache although a
+power failure could still lose it. A failed fsync is worse: the kernel reports the error once, marks the lost pages
+clean, and lets the next fsync succeed. So every store calls ``settle`` on a file before opening it.
 """
 
 from __future__ import annotations
@@ -21,20 +18,19 @@ from replog.storage.files.atomic import sync_folder
 from .meta_pages import read_roots
 
 FOLIO_BYTES_MAX: Final = 8 * 2**20
-"""The kernel lets go of whole folios only, and none is larger."""
+"""The largest folio (group of cached pages). The kernel evicts only whole folios."""
 
 
 def settle(path: Path, *, is_lmdb: bool = False) -> None:
-    """Make the content of the file ``path`` and its name durable, and read it from the disk from here on.
+    """Fsync a file and its directory, then evict the file from the page cache. Does nothing if it is absent.
 
-    A file that is absent has nothing to settle.
+    Args:
+        is_lmdb: Keep the pages between the root pages and the last committed page cached; they were durable before the
+            root pages were. Pages beyond that are evicted, because a failed first write may have left blocks that read
+            as zeros on disk.
 
-    Parameters
-    ----------
-    is_lmdb: the kernel may keep what lies between the root pages and the last page that they name: it was durable
-        before they did. Behind that a first write may have failed, and left blocks that read as zeros whatever follows.
-
-    Raises ``StorageError``.
+    Raises:
+        StorageError: The file cannot be opened or fsynced.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -47,19 +43,19 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
         os.fsync(descriptor)
         os.posix_fadvise(descriptor, 0, FOLIO_BYTES_MAX, os.POSIX_FADV_DONTNEED)
         kept_bytes = max(0, _used_bytes(descriptor) - FOLIO_BYTES_MAX) if is_lmdb else 0
-        os.posix_fadvise(descriptor, kept_bytes, 0, os.POSIX_FADV_DONTNEED)  # to its end
+        os.posix_fadvise(descriptor, kept_bytes, 0, os.POSIX_FADV_DONTNEED)  # length 0 means to the end of the file
         sync_folder(path.parent)
     except OSError as error:
         raise lacking(f"{path} can't be made durable", error) or StorageError(
-            f"{path}: a write failed that an earlier process had begun ({error}). Nothing was answered that rests on "
-            "it. Check the disk (dmesg, free space), then start the node again: it goes on from what is durable."
+            f"{path}: a write failed that an earlier process had begun ({error}). No acknowledged data depends on "
+            "it. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         ) from error
     finally:
         os.close(descriptor)
 
 
 def _used_bytes(descriptor: int) -> int:
-    """Up to the last page that both root pages name; 0 where they are damaged, which whoever opens the file says."""
+    """Return the size of the part of an LMDB file that both root pages cover, or 0 if they are corrupt."""
     try:
         roots = read_roots(lambda offset, length: os.pread(descriptor, length, offset), os.fstat(descriptor).st_size)
     except (Damaged, OSError):

@@ -1,20 +1,16 @@
-"""Checks the structure of an LMDB file, page by page, before LMDB maps it.
+"""Check the structure of an LMDB file page by page, before LMDB maps it.
 
-LMDB trusts its file: a wrong page number makes it read past the end of the file and kills the process (SIGBUS), a wrong
-count or key makes records vanish without a word, and a wrong number in one of its two root pages ("meta" pages) makes
-it open an older state, which for an acceptor means forgetting a promise. None of that may happen to a log (P10), so
-whoever opens one asks here first.
+LMDB trusts its file. A wrong page number makes it read past the end of the file (SIGBUS). A wrong count or key makes
+records vanish silently. A wrong transaction number in a root (meta) page makes it open an older tree, so that an
+acceptor forgets a promise. A log must detect all of these (P10).
 
-It knows the file format of LMDB 0.9 (``mdb.c``: ``MDB_page``, ``MDB_node``, 64 bit, little-endian; the root pages are
-``storage.lmdb.meta_pages``) and, from a ``Layout``, which trees a file of ours has. It never repairs. What is *in* the records is
-checked by their own checksums, elsewhere.
+This module knows the file format of LMDB 0.9 (``MDB_page`` and ``MDB_node`` in ``mdb.c``, 64-bit, little-endian);
+``meta_pages`` covers the root pages. It never repairs a file. Record contents have their own checksums and are verified
+elsewhere.
 
-Knows a leaf of an LMDB file again that is laid out like one that was found sound: a log's leaves have few shapes.
-
-A *shape* is where a leaf has its records, and what their headers say: how long they and their keys are, and their
-flags. Two leaves of one shape are both laid out right, or neither is; so of the second one only the keys are new.
-
-Never: call a leaf damaged; one that is not known is looked at record by record (``storage.lmdb.page_check``).
+For speed, ``LeafShapes`` caches the shapes of valid leaves. A shape is the offsets, sizes and flags of a leaf's
+records, and a log has few distinct shapes. For a leaf of a known shape, only the keys need checking. Any other leaf is
+checked record by record.
 """
 
 from __future__ import annotations
@@ -35,29 +31,29 @@ from .meta_pages import INTEGER_KEY, PAGE_HEADER, TREE, Read, Root, Tree, Unfini
 
 NODE_HEADER_BYTES: Final = 8
 _SHAPE_AT: Final = 8
-"""In a page: behind its number; from here to ``lower`` it says what it is and where its records are."""
+"""The page offset at which a leaf's shape starts: the header fields and record offsets after the page number."""
 _LOWER_AT: Final = 12
 _RECORDS_MAX: Final = 65_536
-"""Of all shapes together."""
+"""The limit on the total number of records in all cached leaf shapes."""
 
 _Fields = tuple[Any, ...]
-"""A page's number, then header and key of each record, in the order in which they lie in it."""
+"""The unpacked fields of a leaf: its page number, then each record's header and key in physical order."""
 _Shape = tuple[Callable[[bytes, int], _Fields], _Fields, Callable[[_Fields], tuple[bytes, ...]]]
-"""What reads the fields of a page, the headers among them, and what picks the keys."""
+"""A cached leaf shape: a function that unpacks a page, the expected record headers, and a key extractor."""
 
 
 class LeafShapes:
-    """The shapes that were met in one tree."""
+    """A cache of the record layouts (shapes) of the valid leaf pages seen in one tree."""
 
     def __init__(self) -> None:
         self._shapes: dict[bytes, _Shape] = {}
-        """By where the records are."""
+        """The cached shapes, keyed by the page header and its array of record offsets."""
         self._records = 0
 
     def keys_of(self, data: bytes, at: int, number: int) -> tuple[bytes, ...] | None:
-        """The keys of the leaf that begins ``at`` in ``data``, in the order in which it names them.
+        """Return the keys of the leaf at offset ``at`` of ``data``, in the leaf's logical order.
 
-        None: its shape is not known, or it is not the page ``number``.
+        Returns None if the leaf's shape is not cached, or if its page number is not ``number``.
         """
         shape = self._shapes.get(data[at + _SHAPE_AT : at + data[at + _LOWER_AT] + 256 * data[at + _LOWER_AT + 1]])
         if shape is None:
@@ -67,7 +63,7 @@ class LeafShapes:
         return keys_among(fields) if fields[0] == number and fields[1::2] == headers else None
 
     def learn(self, page: bytes, starts: Sequence[int], keys: Sequence[bytes]) -> None:
-        """This leaf is sound; its records begin at ``starts``, have these keys, and are whole in it."""
+        """Cache the shape of a valid leaf without overflow values, given its record offsets and keys."""
         if len(starts) < 2 or self._records >= _RECORDS_MAX:
             return
         self._records += len(starts)
@@ -86,20 +82,20 @@ _BIG_DATA, _SUB_TREE = 0x01, 0x02
 _NO_PAGE: Final = 2**64 - 1
 
 _RUN_BYTES_MAX: Final = 256 * 1024
-"""Of pages that are read at once: they are looked at while the processor still has them."""
+"""The most bytes to read at once, so that the pages are checked while they are still in the CPU cache."""
 
 _NODE = struct.Struct("<HHHH")  # size or page number, its upper half, flags (a branch: more page number), key size
 _PAGE_NUMBER = struct.Struct("<Q")
 
 _Records = list[tuple[bytes, int, bytes]]
-"""The (key, flags, data) of one page, in order."""
+"""The (key, flags, data) of each record of one page, in key order."""
 _Bounds = Sequence[bytes | None]
-"""Of the children of a branch page: the keys of each are from its own bound on, and below the next. None: any."""
+"""The key bounds of a branch page's children: ``bounds[i] <= key < bounds[i + 1]``. None means unbounded."""
 
 
 @attrs.frozen
 class PageReport:
-    """What a sound file consists of. Pages that are neither live nor free are lost space, not damage."""
+    """Page statistics of a valid LMDB file. Pages that are neither live nor free are leaked space, not corruption."""
 
     page_size: int
     transaction: int
@@ -112,15 +108,14 @@ class PageReport:
 
 @attrs.frozen(kw_only=True)
 class Layout:
-    """What a file of ours consists of, beyond LMDB's own format.
+    """The trees and records that a replog store expects in its LMDB file.
 
-    Parameters
-    ----------
-    trees: names of the trees in the main tree.
-    position_key: the record in the main tree that every transaction writes.
-    transaction_of: reads from it the number of the transaction that wrote it, or raises ``Damaged``.
-    key_bytes: the size of every key in the named trees; None: they differ.
-    is_older_ours: whether the tree before the newest one was written by us too, even in a new file.
+    Attributes:
+        trees: The names of the sub-databases.
+        position_key: The key of the record in the main tree that every transaction writes.
+        transaction_of: Returns the transaction number stored in that record, or raises ``Damaged``.
+        key_bytes: The size of every key in the sub-databases; None if sizes vary.
+        is_older_ours: Whether the older root page also points to a tree with that record, even in a new file.
     """
 
     trees: tuple[bytes, ...]
@@ -133,18 +128,17 @@ class Layout:
 def check_pages(read: Read, size: int, layout: Layout) -> PageReport:
     """Check both root pages and every page of the newest tree.
 
-    Raises
-    ------
-    Damaged: something is not as LMDB writes it; the message names the page.
+    Raises:
+        Damaged: A page is invalid. The message names the page.
     """
     return _Check(read, size, layout).run()
 
 
 def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | None:
-    """Check as little as tells that the newest root page is the newest: the root pages, and the main trees under them.
+    """Check only the root pages and their main trees, and return a commit that needs completing, if any.
 
-    It takes no longer for a large file. Every page is checked only to judge a commit that is not finished, or a file
-    that ends before its last page.
+    This confirms which root page is the newest, in a time that does not depend on the file size. All pages are checked
+    only if a commit is unfinished or the file ends before its last page.
     """
     check = _Check(read, size, layout)
     unfinished = check.check_roots()
@@ -153,7 +147,7 @@ def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | Non
 
 
 def records_from(read: Read, size: int, layout: Layout, name: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The (key, data) of the tree ``name`` from the key ``start`` on; every page on the way is checked as it comes.
+    """Iterate over the (key, data) of the tree ``name`` from ``start`` on, checking each page that is read.
 
     Raises ``Damaged``.
     """
@@ -162,12 +156,12 @@ def records_from(read: Read, size: int, layout: Layout, name: bytes, start: byte
 
 @functools.cache
 def _numbers(count: int) -> Callable[[bytes, int], tuple[int, ...]]:
-    """Reads so many numbers of 16 bits."""
+    """Return a function that unpacks ``count`` 16-bit integers."""
     return struct.Struct(f"<{count}H").unpack_from
 
 
 def _runs(numbers: Sequence[int], count_max: int) -> Iterator[range]:
-    """The stretches in which they rise by one: [3, 4, 5, 9] -> 3 to 5, 9."""
+    """Group numbers into consecutive ranges of at most ``count_max``: [3, 4, 5, 9] gives 3..5 and 9..9."""
     first = end = numbers[0]
     for number in numbers:
         if number != end or end - first == count_max:
@@ -178,7 +172,7 @@ def _runs(numbers: Sequence[int], count_max: int) -> Iterator[range]:
 
 
 class _Check:
-    """One pass over one file."""
+    """One structural check of one LMDB file."""
 
     def __init__(self, read: Read, size: int, layout: Layout) -> None:
         self._read = read
@@ -197,7 +191,7 @@ class _Check:
         return PageReport(self.page_size, newest.transaction, newest.last_page, live, free, entries, unfinished)
 
     def check_roots(self) -> UnfinishedCommit | None:
-        """Hold both root pages to the trees under them; returns what was to follow the newest one."""
+        """Check each root page against the position record in its tree, and return an unfinished commit, if any."""
         newest = self._newest
         if (found := self._transaction_under(newest)) != newest.transaction:
             raise self._misnamed(newest, found)
@@ -217,7 +211,7 @@ class _Check:
             raise Damaged(f"it is truncated: {self._size} bytes, and its last page ends at {end}")
 
     def records_from(self, name: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """See ``pages.records_from``."""
+        """Implement the module-level function ``records_from``."""
         self._used = bytearray(self._newest.last_page + 1)
         tree = self._named_trees(self._newest).get(name)
         if tree is None:
@@ -235,7 +229,7 @@ class _Check:
                 yield key, self._big_data(data, 0) if flags & _BIG_DATA else data
 
     def _walk_all(self, root: Root) -> tuple[int, int, int]:
-        """How many records, live pages and free pages there are under a root page."""
+        """Check all trees under a root page, and return the numbers of records, live pages and free pages."""
         self._used = bytearray(root.last_page + 1)
         self._used[0:2] = b"\1\1"
         entries = self._walk_main(root)
@@ -243,7 +237,7 @@ class _Check:
         return entries, live, self._walk_free(root)
 
     def _check_older(self, newest: Root, older: Root) -> UnfinishedCommit | None:
-        """Under the older root page is the older tree, or a whole newer one whose commit did not get further."""
+        """Check that the older root page points to the previous tree, or to a complete tree of an unfinished commit."""
         file_pages = self._size // self.page_size
         found = self._transaction_under(attrs.evolve(older, last_page=file_pages))
         if found == older.transaction:
@@ -262,7 +256,7 @@ class _Check:
         return Damaged(f"root page {root.page} says transaction {root.transaction}, its tree says {found}")
 
     def _transaction_under(self, root: Root) -> int:
-        """The number of the transaction that wrote the tree under a root page, from its position record."""
+        """Return the transaction number in the position record of the tree under ``root``."""
         self._used = bytearray(root.last_page + 1)
         transaction = None
         for key, flags, data in self._records(root.main, "main"):
@@ -275,7 +269,7 @@ class _Check:
     # --- trees ---
 
     def _walk_main(self, root: Root) -> int:
-        """Walk the main tree and the trees named in it; returns how many records those have."""
+        """Check the main tree and all sub-databases, and return the number of records in the sub-databases."""
         trees = self._named_trees(root)
         for name in self._layout.trees:
             self._walk_named(name.decode(), trees.get(name))
@@ -287,7 +281,7 @@ class _Check:
             if flags == _SUB_TREE and key in self._layout.trees and len(data) == TREE.size:
                 trees[key] = Tree(*TREE.unpack(data))
             elif flags & ~_BIG_DATA:
-                raise Damaged(f"the main tree has a record {key!r} that no file of ours has")
+                raise Damaged(f"the main tree has an unexpected record {key!r}")
         return trees
 
     def _walk_named(self, name: str, tree: Tree | None) -> None:
@@ -299,7 +293,7 @@ class _Check:
             walk.check_counts()
 
     def _walk_free(self, root: Root) -> int:
-        """Every page that LMDB would use again: none of them may be in use, or be named twice."""
+        """Check that no page on the free list is in use or listed twice, and return the number of free pages."""
         free_pages = 0
         for key, flags, data in self._records(root.free, "free"):
             if flags & ~_BIG_DATA or len(key) != 8 or _PAGE_NUMBER.unpack(key)[0] > root.transaction:
@@ -313,18 +307,18 @@ class _Check:
         if (count + 1) * 8 > len(content):
             raise Damaged(f"the list of free pages names {count} pages in {len(content)} bytes")
         for number in struct.unpack_from(f"<{count}Q", content, 8):
-            self._take(number, 1, "a free page")
+            self._mark_used(number, 1, "a free page")
         return count
 
     def _records(self, tree: Tree, name: str, start: bytes = b"") -> Iterator[tuple[bytes, int, bytes]]:
-        """Every (key, flags, data) of ``tree`` in order; big data is given as (page, length), not read.
+        """Iterate over the (key, flags, data) of ``tree`` in key order. Overflow values are given as (page, length).
 
-        With ``start``, leaves that end before it are passed over, and nothing can be said of the counts.
+        With ``start``, earlier leaves are skipped and the tree's page and record counts are not checked.
         """
         if not self._has_pages(tree, name):
             return
         walk = _Walk(self, tree, name)
-        for children, bounds in walk.twigs(start):
+        for children, bounds in walk.leaf_groups(start):
             for place, child in enumerate(children):
                 if (below := bounds[place + 1]) is None or below > start:
                     yield from walk.leaf(child, self.page(child, name), bounds[place], below)
@@ -335,24 +329,24 @@ class _Check:
     def _has_pages(tree: Tree, name: str) -> bool:
         if tree.root == _NO_PAGE:
             if (tree.depth, tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries) != (0, 0, 0, 0, 0):
-                raise Damaged(f"the {name} tree is empty and says it is not")
+                raise Damaged(f"the {name} tree has no root but non-zero counts")
             return False
         if not 1 <= tree.depth <= 32:
-            raise Damaged(f"the {name} tree says it is {tree.depth} deep")
+            raise Damaged(f"the {name} tree has an invalid depth of {tree.depth}")
         return True
 
-    # --- pages, asked for by walks ---
+    # --- page access for tree walks ---
 
     def page(self, number: int, name: str) -> bytes:
-        """The bytes of a tree page that nothing else uses."""
+        """Read one tree page and mark it as used."""
         return self.pages(range(number, number + 1), name)
 
     def pages(self, run: range, name: str) -> bytes:
-        """The same of several that follow on one another."""
-        self._take(run.start, len(run), f"the {name} tree")
+        """Read consecutive tree pages and mark them as used."""
+        self._mark_used(run.start, len(run), f"the {name} tree")
         data = self._read(run.start * self.page_size, len(run) * self.page_size)
         if len(data) < len(run) * self.page_size:
-            raise Damaged(f"it is truncated: page {run.start + len(data) // self.page_size} is not whole")
+            raise Damaged(f"it is truncated: page {run.start + len(data) // self.page_size} is incomplete")
         return data
 
     def big_pages(self, data: bytes, name: str) -> int:
@@ -364,14 +358,14 @@ class _Check:
         """
         number, length = struct.unpack("<QI", data)
         needed = (PAGE_HEADER.size - 1 + length) // self.page_size + 1
-        self._take(number, needed, f"the {name} tree")
+        self._mark_used(number, needed, f"the {name} tree")
         header = self._read(number * self.page_size, PAGE_HEADER.size)
         found, _pad, flags, low, high = PAGE_HEADER.unpack(header)
         count: int = low | high << 16
         if (found, flags) != (number, _OVERFLOW) or count < needed:
-            raise Damaged(f"big page {number} of the {name} tree is not what its number says")
+            raise Damaged(f"overflow page {number} of the {name} tree has an invalid header")
         if count > needed:
-            self._take(number + needed, count - needed, f"the {name} tree")
+            self._mark_used(number + needed, count - needed, f"the {name} tree")
             self._has_spare_overflow_pages = True
         return count
 
@@ -379,8 +373,8 @@ class _Check:
         number, length = struct.unpack("<QI", data)
         return self._read(number * self.page_size + PAGE_HEADER.size + start, length)
 
-    def _take(self, first: int, count: int, user: str) -> None:
-        """Mark pages as used by ``user``; each has one user and is inside the file."""
+    def _mark_used(self, first: int, count: int, user: str) -> None:
+        """Mark pages as used. Raises ``Damaged`` if one is already in use or lies outside the file."""
         if first < 2 or first + count > len(self._used):
             raise Damaged(f"page {first} of {user} is outside the {len(self._used)} pages the log has")
         if user != "a free page" and (first + count) * self.page_size > self._size:
@@ -393,7 +387,7 @@ class _Check:
 
 
 class _Walk:
-    """Counts what one tree consists of and holds every key to its place."""
+    """A traversal of one tree that counts its pages and records and checks the key order."""
 
     def __init__(self, check: _Check, tree: Tree, name: str) -> None:
         self._check = check
@@ -402,14 +396,14 @@ class _Walk:
         self._is_integer = tree.flags == INTEGER_KEY
         self._branch_pages = self._leaf_pages = self._overflow_pages = self._entries = 0
 
-    def twigs(self, start: bytes = b"") -> Iterator[tuple[Sequence[int], _Bounds]]:
-        """The numbers of the leaves in order, those of one branch page at a time, and their bounds.
+    def leaf_groups(self, start: bytes = b"") -> Iterator[tuple[Sequence[int], _Bounds]]:
+        """Yield the page numbers and key bounds of the leaves in key order, one parent page at a time.
 
-        Subtrees that end before the key ``start`` are passed over.
+        Subtrees that end before the key ``start`` are skipped.
         """
-        return self._twigs([self._tree.root], [None, None], self._tree.depth, start)
+        return self._leaf_groups([self._tree.root], [None, None], self._tree.depth, start)
 
-    def _twigs(
+    def _leaf_groups(
         self, children: Sequence[int], bounds: _Bounds, depth: int, start: bytes
     ) -> Iterator[tuple[Sequence[int], _Bounds]]:
         if depth == 1:
@@ -423,10 +417,10 @@ class _Walk:
             separators = [key for key, _flags, _data in nodes[1:]]
             self._check_order(number, separators, at_least, below)
             numbers = struct.unpack(f"<{len(nodes)}Q", b"".join([data for _key, _flags, data in nodes]))
-            yield from self._twigs(numbers, [at_least, *separators, below], depth - 1, start)
+            yield from self._leaf_groups(numbers, [at_least, *separators, below], depth - 1, start)
 
     def leaf(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> _Records:
-        """The records of a leaf whose keys are all in ``at_least <= key < below``."""
+        """Check a leaf page, whose keys must satisfy ``at_least <= key < below``, and return its records."""
         nodes = self._nodes(number, page, _LEAF)
         self._leaf_pages += 1
         self._entries += len(nodes)
@@ -437,22 +431,22 @@ class _Walk:
         return nodes
 
     def check_counts(self) -> None:
-        """When all of the tree has been met."""
+        """Compare the counted pages and records with the tree's descriptor. Call this after a full traversal."""
         tree, counted = self._tree, (self._branch_pages, self._leaf_pages, self._overflow_pages, self._entries)
-        said = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
-        if counted != said:
+        expected = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
+        if counted != expected:
             raise Damaged(
-                f"the {self._name} tree has {counted} branches, leaves, big pages and records, and says {said}"
+                f"the {self._name} tree has {counted} branches, leaves, overflow pages and records, not {expected}"
             )
 
     def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
-        """The (key, flags, data) of a page: they must fill it exactly from ``upper`` to its end."""
+        """Parse the (key, flags, data) of a page. The records must fill the page exactly from ``upper`` to its end."""
         size = len(page)
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
         if found != number:
-            raise Damaged(f"page {number} of the {self._name} tree is not what its number says")
+            raise Damaged(f"page {number} of the {self._name} tree has the wrong page number in its header")
         if flags != kind or not 16 <= lower <= upper <= size or lower % 2:
-            raise Damaged(f"page {number} of the {self._name} tree is no {'leaf' if kind == _LEAF else 'branch'}")
+            raise Damaged(f"page {number} of the {self._name} tree is not a {'leaf' if kind == _LEAF else 'branch'}")
         offsets = _numbers((lower - 16) // 2)(page, 16)
         unpack_node, node_bytes, is_leaf = _NODE.unpack_from, _NODE.size, kind == _LEAF
         nodes: dict[int, tuple[bytes, int, bytes]] = {}
@@ -474,7 +468,7 @@ class _Walk:
                 nodes[offset] = key, flags, page[start:end]
             expected = end + end % 2
         if expected != size or len(nodes) != len(offsets) or not offsets:
-            raise Damaged(f"page {number} of the {self._name} tree has its records in the wrong places")
+            raise Damaged(f"page {number} of the {self._name} tree has invalid record offsets")
         return [nodes[offset] for offset in offsets]
 
     def _check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
@@ -490,7 +484,7 @@ class _Walk:
 
 
 class _KeyWalk(_Walk):
-    """Over all of a named tree, for its structure alone. ``key_bytes``: as in ``Layout``."""
+    """A fast traversal of a whole sub-database that checks only its structure and its key sizes."""
 
     def __init__(self, check: _Check, tree: Tree, name: str, key_bytes: int | None) -> None:
         super().__init__(check, tree, name)
@@ -498,9 +492,9 @@ class _KeyWalk(_Walk):
         self._shapes = LeafShapes()
 
     def run(self) -> None:
-        """Nearly all pages of a file come by here; one that is of a known shape and in order takes one call."""
+        """Check every leaf. This is the hot loop: a leaf of a cached shape with ordered keys costs a single call."""
         keys_of, is_before, size = self._shapes.keys_of, operator.lt, self._check.page_size
-        for children, bounds in self.twigs():
+        for children, bounds in self.leaf_groups():
             between = pairwise(bounds)
             for run in _runs(children, _RUN_BYTES_MAX // size):
                 data = self._check.pages(run, self._name)
@@ -515,12 +509,12 @@ class _KeyWalk(_Walk):
                         self._leaf_pages += 1
                         self._entries += len(keys)
                     else:
-                        self._look_closer(number, data[at : at + size], at_least, below)
+                        self._check_leaf_fully(number, data[at : at + size], at_least, below)
 
-    def _look_closer(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> None:
+    def _check_leaf_fully(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> None:
         nodes = self.leaf(number, page, at_least, below)
         for key, flags, _data in nodes:
             if self._key_bytes not in (None, len(key)) or flags & ~_BIG_DATA:
-                raise Damaged(f"the tree of {self._name} has a key {key!r} that is none")
+                raise Damaged(f"the tree of {self._name} has an invalid key {key!r}")
         if not any(flags for _key, flags, _data in nodes):
             self._shapes.learn(page, _numbers(len(nodes))(page, PAGE_HEADER.size), [node[0] for node in nodes])

@@ -1,13 +1,10 @@
-"""Looks at an LMDB file of ours without using it: nothing is written, and its owner may run meanwhile.
+"""Read an LMDB file of replog from another process, while its owner may be running. Nothing is written.
 
-A read transaction pins the newest tree and the one before it: LMDB uses none of their pages again while it is open. The
-bytes of the two root pages are read right after it began, and only if they still name the pinned tree does the look
-count; otherwise a live writer was faster, and it is tried again. Structure is checked over plain reads of the file,
-before LMDB follows any page number in it.
+A read transaction pins the newest tree and the one before it, so LMDB does not reuse their pages. The root pages are
+read right after the transaction begins. If they no longer match it, the owner has committed in between and the attempt
+is repeated. The structure is checked with plain file reads before LMDB follows any page number.
 
-What is pinned can't be used again by the owner, so its file grows by what it writes meanwhile: look, then let go.
-
-Never: know what a record means.
+The owner's file grows by everything that it writes while the pages are pinned, so keep the transaction short.
 """
 
 from __future__ import annotations
@@ -25,52 +22,50 @@ import lmdb
 from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
 
-from .environment import DATA_FILE, begin_reading, held_folder, open_environment
+from .environment import DATA_FILE, begin_reading, locked_directory, open_environment
 from .meta_pages import Read, newest_transaction
 from .page_check import Layout, PageReport, check_pages, check_roots, records_from
 
 _T = TypeVar("_T")
 
 _ROOT_PAGES_BYTES: Final = 2 * 65536
-"""Both root pages, however large LMDB's pages are."""
+"""Enough bytes to cover both root pages at LMDB's largest page size."""
 _MAP_SPACE_BYTES: Final = 2**30
 _TRIES: Final = 200
 _OPEN_HERE: Final = "is already open in this process"
-"""What py-lmdb says, in an error without a type of its own."""
+"""The text by which py-lmdb's error for a doubly opened environment is recognised; it has no type of its own."""
 
 
 @attrs.frozen
 class PinnedEnvironment:
-    """One moment of a file whose structure is sound; valid inside ``pinned`` only."""
+    """A consistent read-only view of a structurally valid LMDB file. Valid only inside the ``pinned`` block."""
 
     transaction: lmdb.Transaction
     env: lmdb.Environment
     trees: tuple[Any, ...]
-    """As the layout names them."""
+    """The handles of the sub-databases, in the order of ``Layout.trees``."""
     pages: PageReport
     file_bytes: int
 
     def is_newest(self) -> bool:
-        """Whether nothing was committed since this moment."""
+        """Return whether no transaction has been committed since this view was opened."""
         return int(self.env.info()["last_txnid"]) == self.transaction.id()
 
 
 @contextlib.contextmanager
 def pinned(path: Path, layout: Layout, *, next_step: str) -> Iterator[PinnedEnvironment]:
-    """Check the structure of the environment in the folder ``path`` and hold this moment of it.
+    """Check the structure of the LMDB file in the directory ``path``, and yield a consistent read-only view.
 
-    Parameters
-    ----------
-    next_step: ends the message of every error.
+    Args:
+        next_step: The advice to append to error messages.
 
-    Raises
-    ------
-    PermissionError: this user may not read it.
-    StorageError: the file is absent, can't be read, or is written too fast to be looked at.
-    Damaged: it is truncated or damaged in its structure; the message names the file.
+    Raises:
+        PermissionError: This user may not read the file.
+        StorageError: The file is missing, unreadable, or changes too fast to get a consistent view.
+        Damaged: The file is truncated or structurally corrupt. The message names it.
     """
     with contextlib.ExitStack() as stack:
-        transaction, env, trees, size, pages = _looked_at(path, layout, check_pages, next_step, stack)
+        transaction, env, trees, size, pages = _pin_and_check(path, layout, check_pages, next_step, stack)
         yield PinnedEnvironment(transaction, env, trees, pages, size)
 
 
@@ -78,20 +73,20 @@ def pinned(path: Path, layout: Layout, *, next_step: str) -> Iterator[PinnedEnvi
 def pinned_rows(
     path: Path, layout: Layout, *, next_step: str
 ) -> Iterator[tuple[lmdb.Transaction[bytes], tuple[Any, ...]]]:
-    """The same moment and its trees, for whoever reads most of the rows there are, and checks each.
+    """Yield a read transaction and its trees, for a caller that reads most rows and verifies their checksums.
 
-    Of the structure no more is checked than by the owner when it opens the file: all of it takes as long as the rows.
+    Unlike ``pinned``, this checks only the root pages, as the owner does. A full check would double the time.
     """
     with contextlib.ExitStack() as stack:
-        transaction, _env, trees, *_ = _looked_at(path, layout, check_roots, next_step, stack, buffers=False)
+        transaction, _env, trees, *_ = _pin_and_check(path, layout, check_roots, next_step, stack, buffers=False)
         yield transaction, trees
 
 
 @contextlib.contextmanager
 def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Callable[[bytes, bytes], bytes | None]]:
-    """The same moment, for whoever reads a few records, by their tree and key.
+    """Yield a function that looks up single records by tree and key, in a consistent read-only view.
 
-    They are read past LMDB, which would follow a damaged page wherever it leads; reading one may raise ``Damaged``.
+    The lookups bypass LMDB, which would follow corrupt page numbers. Each lookup may raise ``Damaged``.
     """
 
     def look(read: Read, size: int, layout: Layout) -> Callable[[bytes, bytes], bytes | None]:
@@ -104,11 +99,11 @@ def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Ca
         return record
 
     with contextlib.ExitStack() as stack:
-        *_, record = _looked_at(path, layout, look, next_step, stack)
+        *_, record = _pin_and_check(path, layout, look, next_step, stack)
         yield record
 
 
-def _looked_at(
+def _pin_and_check(
     path: Path,
     layout: Layout,
     check: Callable[[Read, int, Layout], _T],
@@ -123,23 +118,23 @@ def _looked_at(
         found = check(read, size, layout)
         trees = tuple(env.open_db(name, txn=transaction, create=False) for name in layout.trees)
     except PermissionError:
-        raise  # nothing is damaged
+        raise  # not a sign of corruption
     except (lmdb.Error, OSError) as error:
         if _OPEN_HERE in str(error):
-            raise StorageError(f"{data_path} is open in this process already; look at it from another one.") from error
+            raise StorageError(f"{data_path} is open in this process already; read it from another one.") from error
         lack = lacking(f"{data_path} can't be read", error)
         raise lack or StorageError(f"{data_path} can't be read: {error}; {next_step}") from error
     except Damaged as error:
-        raise Damaged(f"{data_path} is damaged: {error}; {next_step}") from error
+        raise Damaged(f"{data_path} is corrupt: {error}; {next_step}") from error
     return transaction, env, trees, size, found
 
 
 def _pin(
     path: Path, stack: contextlib.ExitStack, *, buffers: bool
 ) -> tuple[lmdb.Transaction[Any], lmdb.Environment, Read, int]:
-    """Begin a read transaction, and give a way to read the file's bytes as that transaction sees them."""
+    """Begin a read transaction, and return it with a function that reads the file as that transaction sees it."""
     for _try in range(_TRIES):
-        with held_folder(path, fcntl.LOCK_SH), contextlib.ExitStack() as attempt:
+        with locked_directory(path, fcntl.LOCK_SH), contextlib.ExitStack() as attempt:
             descriptor = os.open(path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)
             attempt.callback(os.close, descriptor)
             _check_roots(descriptor)
@@ -155,12 +150,12 @@ def _pin(
             except (lmdb.MapResizedError, Damaged):
                 continue
     raise StorageError(
-        f"{path / DATA_FILE} is written faster than it can be looked at; try again, or stop the node first."
+        f"{path / DATA_FILE} changes too fast to be read consistently; try again, or stop the node first."
     )
 
 
 def _check_roots(descriptor: int) -> None:
-    """LMDB maps both root pages when it opens a file, so they must be there. Raises ``Damaged``."""
+    """Raise ``Damaged`` unless both root pages are valid. LMDB maps them as soon as it opens the file."""
     for _try in range(_TRIES):
         before = os.pread(descriptor, _ROOT_PAGES_BYTES, 0)
         try:
@@ -168,11 +163,11 @@ def _check_roots(descriptor: int) -> None:
             return
         except Damaged:
             if os.pread(descriptor, _ROOT_PAGES_BYTES, 0) == before:
-                raise  # no writer was at it
+                raise  # the pages did not change, so this was not a concurrent write
 
 
 def _reader(descriptor: int) -> Read:
-    """Reads the file as it is, but for the root pages: those as they were when the reader was made."""
+    """Return a function that reads the file, serving the root pages from a copy taken now."""
     roots = os.pread(descriptor, _ROOT_PAGES_BYTES, 0)
 
     def read(offset: int, length: int) -> bytes:

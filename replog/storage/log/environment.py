@@ -1,8 +1,7 @@
-"""The log's LMDB environment: what it consists of, how it is made, and how it is checked and opened.
+"""Create, check and open the log's LMDB environment.
 
-It owns everything that happens before the first record is read: an earlier process's writes are made durable, the
-structure is checked before LMDB maps the file, a commit that lacked its last step is finished, and the log must be the
-one that its directory says it is (P9).
+Before the first record is read, opening fsyncs an earlier process's writes, checks the file's structure, completes an
+unfinished commit, and verifies that the log belongs to its data directory (P9).
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import msgspec
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
 from replog.process.resources import lacking
-from replog.storage.files.preallocation import lacking_room
+from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
@@ -40,7 +39,7 @@ from .records import (
     encode_membership,
     encode_position,
     encode_promise,
-    is_of_format_before,
+    has_older_format,
 )
 
 LOG_LAYOUT: Final = Layout(
@@ -52,21 +51,20 @@ LOG_LAYOUT: Final = Layout(
 )
 _NEW_MAP_BYTES: Final = 16 * 2**20
 
-NEVER_FRESH: Final = (
-    "the node can't start from it, and never starts afresh. Keep the directory for inspection "
-    '(`replog verify` says more) and see "replace a dead node" in docs/OPERATING.md'
+UNUSABLE_LOG_ADVICE: Final = (
+    "the node can't start from it, and never starts with an empty log instead. Keep the directory for inspection "
+    '(`replog verify` gives details) and replace the node: see "replace a dead node" in docs/OPERATING.md'
 )
 
 
 @attrs.frozen
 class LogEnvironment:
-    """A log that is open and whose it is.
+    """An open LMDB environment of a log, with the log's identity and position.
 
-    Parameters
-    ----------
-    slots: LMDB's handle of the tree of slots.
-    position: where it stands.
-    distrust: empty, or why the node must abstain: the log's own record of its identity is damaged (P10).
+    Attributes:
+        slots: The handle of the sub-database of slots.
+        position: The position record of the last transaction.
+        distrust: Why the node must abstain, if the log's identity record is corrupt (P10); otherwise empty.
     """
 
     env: lmdb.Environment
@@ -77,11 +75,11 @@ class LogEnvironment:
 
 
 def create_log(path: Path, identity: Identity) -> None:
-    """Make the log of a new node in the empty folder ``path``. Raises ``StorageError`` and ``OSError``."""
+    """Create a new node's log in the empty directory ``path``. Raises ``StorageError`` or ``OSError``."""
     try:
         with make_environment(path, _NEW_MAP_BYTES) as env:
             slots = env.open_db(SLOTS_NAME)
-            for _root_page in (0, 1):  # both root pages then stand on a tree that names its transaction
+            for _root_page in (0, 1):  # commit twice, so that both root pages point to a position record
                 with env.begin(write=True) as transaction:
                     transaction.put(IDENTITY_KEY, encode_identity(identity))
                     transaction.put(MEMBERSHIP_KEY, encode_membership(identity.membership))
@@ -94,17 +92,16 @@ def create_log(path: Path, identity: Identity) -> None:
 
 
 def open_log_environment(path: Path, expected: Identity | None, *, map_step_bytes: int) -> LogEnvironment:
-    """Make durable what an earlier process wrote, check the structure of the log in ``path``, and open it.
+    """Fsync the log in ``path``, check its structure, and open it.
 
-    Parameters
-    ----------
-    path: folder of the log; its data directory is locked by the caller.
-    expected: whose log it must be; None if the identity file is damaged and the log's own record has to do.
-    map_step_bytes: how much larger than the file the map is.
+    Args:
+        path: The log's directory. The caller holds the lock on the data directory.
+        expected: The identity that the log must have. None if the identity file is corrupt; the log's copy is then
+            used.
+        map_step_bytes: How much larger than the file the memory map is.
 
-    Raises
-    ------
-    StorageError: see ``DataDirectory.open_log``.
+    Raises:
+        StorageError: The log is missing, structurally corrupt, or belongs to another node.
     """
     data_path = path / DATA_FILE
     settle(data_path, is_lmdb=True)
@@ -114,8 +111,8 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
     try:
         env = open_environment(path, data_path.stat().st_size + map_step_bytes)
     except (lmdb.Error, OSError) as error:
-        lack = lacking_room(f"{data_path} can't be opened", error)
-        raise lack or StorageError(f"{data_path} can't be opened: {error}; {NEVER_FRESH}") from error
+        lack = exhaustion_error(f"{data_path} can't be opened", error)
+        raise lack or StorageError(f"{data_path} can't be opened: {error}; {UNUSABLE_LOG_ADVICE}") from error
     try:
         env.reader_check()
         slots = env.open_db(SLOTS_NAME, create=False)
@@ -123,40 +120,40 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
             stored = transaction.get(IDENTITY_KEY)
             position = decode_position(transaction.get(POSITION_KEY))
         identity, distrust = _identity_in(data_path, stored, expected)
-        if is_of_format_before(stored):
-            _raise_format(env, data_path, identity, position)
+        if has_older_format(stored):
+            _upgrade_format(env, data_path, identity, position)
     except lmdb.Error as error:
         env.close()
         lack = lacking(f"{data_path} can't be opened", error)
-        raise lack or Damaged(f"{data_path} is damaged: {error}; {NEVER_FRESH}") from error
+        raise lack or Damaged(f"{data_path} is corrupt: {error}; {UNUSABLE_LOG_ADVICE}") from error
     except BaseException:
         env.close()
         raise
     return LogEnvironment(env, slots, identity, position, distrust)
 
 
-def _raise_format(env: lmdb.Environment, data_path: Path, identity: Identity, position: Position) -> None:
-    """Identity and position in the form of this format, in one transaction (J19). A program before it refuses both."""
+def _upgrade_format(env: lmdb.Environment, data_path: Path, identity: Identity, position: Position) -> None:
+    """Upgrade the identity and position records in one transaction (J19). Older releases then refuse the log."""
     try:
         with env.begin(write=True) as transaction:
             transaction.put(IDENTITY_KEY, encode_identity(identity))
             raised = msgspec.structs.replace(position, transaction=transaction.id())
             transaction.put(POSITION_KEY, encode_position(raised))
     except lmdb.Error as error:
-        raise lacking_room(f"{data_path} can't be written", error) or StorageError(
-            f"{data_path}: a write failed ({error}) that raises its format to {FORMAT_VERSION}. "
-            "Check the disk (dmesg, free space), then start the node again: it is of either format, and both are read."
+        raise exhaustion_error(f"{data_path} can't be written", error) or StorageError(
+            f"{data_path}: a write failed ({error}) while upgrading it to format {FORMAT_VERSION}. "
+            "Check the disk (dmesg, free space), then start the node again: it can read both formats."
         ) from error
 
 
 def _identity_in(data_path: Path, stored: bytes | None, expected: Identity | None) -> tuple[Identity, str]:
-    """Whose log it is, and why that is not to be relied on (empty: it is)."""
+    """Return the log's identity, and a reason to abstain if its identity record is corrupt (otherwise ``""``)."""
     try:
         identity = decode_identity(stored)
     except Damaged as error:
         if expected is None:
             raise Damaged(
-                f"{data_path}: {error}, and the identity file beside it is damaged too; {NEVER_FRESH}"
+                f"{data_path}: {error}, and the identity file beside it is corrupt too; {UNUSABLE_LOG_ADVICE}"
             ) from error
         return expected, f"in the log, {error}"
     except StorageError as error:
@@ -164,7 +161,7 @@ def _identity_in(data_path: Path, stored: bytes | None, expected: Identity | Non
     if expected is not None and identity != expected:
         raise StorageError(
             f"{data_path} belongs to {_owner(identity)}, its directory to {_owner(expected)}: one of them "
-            "was copied or restored from elsewhere. Put back what belongs together; never start the mixture."
+            "was copied or restored from elsewhere. Put back the matching files; never start the mixture."
         )
     return identity, ""
 
@@ -176,26 +173,25 @@ def _owner(identity: Identity) -> str:
 
 
 def check_file(data_path: Path) -> PageReport:
-    """Check the structure of a log that no process has open.
+    """Check the structure of a log file that no process has open.
 
-    Raises
-    ------
-    StorageError: the file is absent or can't be read.
-    Damaged: it is truncated or damaged in its structure.
+    Raises:
+        StorageError: The file is missing or unreadable.
+        Damaged: The file is truncated or structurally corrupt.
     """
     try:
         descriptor = os.open(data_path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:
         lack = lacking(f"{data_path} can't be read", error)
-        raise lack or StorageError(f"{data_path} can't be read: {error}; {NEVER_FRESH}") from error
+        raise lack or StorageError(f"{data_path} can't be read: {error}; {UNUSABLE_LOG_ADVICE}") from error
     try:
         size = os.fstat(descriptor).st_size
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)  # the disk reads ahead while pages are checked
         return check_pages(lambda offset, length: os.pread(descriptor, length, offset), size, LOG_LAYOUT)
     except OSError as error:
         lack = lacking(f"{data_path} can't be read", error)
-        raise lack or StorageError(f"{data_path} can't be read: {error}; {NEVER_FRESH}") from error
+        raise lack or StorageError(f"{data_path} can't be read: {error}; {UNUSABLE_LOG_ADVICE}") from error
     except Damaged as error:
-        raise Damaged(f"{data_path} is damaged: {error}; {NEVER_FRESH}") from error
+        raise Damaged(f"{data_path} is corrupt: {error}; {UNUSABLE_LOG_ADVICE}") from error
     finally:
         os.close(descriptor)

@@ -1,11 +1,11 @@
-"""What a log's writer does next, and how: groups, steps of compaction, checkpoints, in their turn. No thread, no clock.
+"""Group commit for the log, and the scheduling of compaction and checkpoints between groups.
 
-Jobs come in order and leave in order. Everything that waits becomes one group, up to a job of another kind (group
-commit); between groups compacted slots are dropped, a bounded number at a time, and what is durable in the journal
-alone is brought to the log when that is due. ``LogWriter`` does it on a thread of its own, and waits there; the
-simulator says when each is done, and where it is cut.
+Jobs run in submission order. All queued writes, up to the next job of another kind, form one group. One call of
+``LogStore.write`` makes the group durable, normally with one synchronous write to the write-ahead journal
+(``journal/file.py``). A write is reported durable only after that call returns, and nothing is started after a failure.
 
-Never: begin anything after a failure; give a word about a write before the store has returned from it.
+This module has no thread and is given its clock. ``LogWriter`` drives it from a thread. The simulator drives it step by
+step and injects crashes.
 """
 
 from __future__ import annotations
@@ -26,25 +26,26 @@ from replog.paxos.membership import Membership
 from .interface import LogStore
 
 GROUP_BYTES_MAX: Final = 64 * 2**20
-"""A group is closed at this size, so that one transaction stays bounded."""
+"""The size at which a group of writes is closed, which bounds the size of one transaction."""
 SPACE_RETRY_S: Final = 0.25
-"""How long a group that found the disk full waits before it is tried again."""
+"""Seconds to wait before retrying a write that found the disk full."""
 _STEP_BYTES: Final = 4 * 2**20
-"""After so many bytes, too, a step of compaction is due: large slots must not outrun it."""
+"""A compaction step is also due after this many bytes are written, so that compaction keeps up with large slots."""
 
 
 class WriterStatistics(msgspec.Struct, frozen=True):
-    """Plain counts since the writer was made.
+    """Counters of the log writer since its creation.
 
-    Parameters
-    ----------
-    commits: groups that were made durable, each by one call of the store.
-    writes: turns of the replica in them; above ``commits`` by what group commit saved.
-    records, record_bytes: acceptances stored, and the bytes of their values.
-    compactions: transactions that only dropped slots.
-    checkpoints: transactions that brought to the log what was durable in the journal.
-    waits_for_space: how often a group found the disk full and waited.
-    latencies_us: of the commits.
+    Attributes:
+        commits: Groups made durable, each by one call of the store.
+        writes: Writes in those groups, one per driver iteration. The excess over ``commits`` is the gain of group
+            commit.
+        records: Accepted values stored.
+        record_bytes: The total size of those values.
+        compactions: Transactions that only deleted slots.
+        checkpoints: Transactions that copied journaled writes into LMDB.
+        waits_for_space: How often a group had to wait because the disk was full.
+        latencies_us: The histogram of commit latencies.
     """
 
     commits: int
@@ -58,14 +59,14 @@ class WriterStatistics(msgspec.Struct, frozen=True):
 
 
 class Submitted(msgspec.Struct, frozen=True, gc=False):
-    """A turn's write, and the number by which its durability is told."""
+    """A queued log write, with the ticket number by which it is reported durable."""
 
     ticket: int
     write: LogWrite
 
 
 class Floor(msgspec.Struct, frozen=True, gc=False):
-    """``LogStore.install_floor``, in its turn."""
+    """A queued call of ``LogStore.install_floor``, which runs in order with the writes."""
 
     through: Slot
     membership: Membership
@@ -79,13 +80,13 @@ class Abstention(msgspec.Struct, frozen=True, gc=False):
 
 
 class Look(msgspec.Struct, frozen=True, gc=False):
-    """Something is wanted of an idle writer that is not in the queue: look what is due."""
+    """A job that wakes an idle log writer, so that it checks whether a checkpoint or compaction is due."""
 
     is_compaction_asked: bool = False
 
 
 class Last(msgspec.Struct, frozen=True, gc=False):
-    """Nothing comes after it."""
+    """The final job, which tells the log writer to shut down."""
 
 
 class Group(msgspec.Struct, frozen=True, gc=False):
@@ -95,16 +96,16 @@ class Group(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def writes(self) -> list[LogWrite]:
-        """In the order in which they were submitted."""
+        """The group's writes, in submission order."""
         return [submitted.write for submitted in self.submitted]
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
-    """A bounded number of slots is dropped."""
+    """One step of log compaction, which deletes a bounded number of slots."""
 
 
 class Checkpoint(msgspec.Struct, frozen=True, gc=False):
-    """``LogStore.checkpoint`` is due."""
+    """A checkpoint, which copies the journaled writes into LMDB (``LogStore.checkpoint``)."""
 
 
 Job = Submitted | Floor | Abstention | Look | Last
@@ -112,16 +113,16 @@ Work = Group | Floor | Abstention | Step | Checkpoint | Look | Last
 
 
 class GroupCommit:
-    """Owned by one writer. What it does, it does on one thread at a time; ``submit`` and ``is_idle`` are for the thread
-    that asks for it.
+    """The job queue of one log writer, which batches queued writes into groups.
 
-    Parameters
-    ----------
-    on_durable: called with a ticket: its write and all before it are durable. One call a group.
-    on_compacted: called with the new ``compacted_through``.
-    compaction_slots_max: slots dropped in one transaction.
-    retained_slots, retained_bytes: what is kept of the slots that may go, see ``LmdbLogStore.compaction_target``.
-    clock: seconds, by which the commits are measured and checkpoints are due.
+    Only one thread at a time may perform work. ``submit`` and ``may_write_here`` are called by the submitting thread.
+
+    Args:
+        on_durable: Called once per group with the last ticket. That write and all earlier ones are durable.
+        on_compacted: Called with the new ``compacted_through``.
+        compaction_slots_max: The most slots to delete in one transaction.
+        retained_slots, retained_bytes: How much of the compactable log to keep (``LmdbLogStore.compaction_target``).
+        clock: Returns seconds, for measuring commits and scheduling checkpoints.
     """
 
     def __init__(
@@ -143,14 +144,14 @@ class GroupCommit:
         self._retained_bytes = retained_bytes
         self._clock = clock
         self.is_waiting_for_space = False
-        """A group has found the disk full."""
+        """Whether a write is waiting because the disk is full."""
         self._jobs: queue.SimpleQueue[Job] = queue.SimpleQueue()
         self._held: Job | None = None
-        """Taken from the queue and left for the next turn."""
+        """A job that was dequeued while collecting a group but is not a write. It runs next."""
         self._submitted = self._finished = 0
         self._recent_s = 0.0
-        """What a commit has taken lately."""
-        self._may_go_through = BEFORE_LOG
+        """The moving average of the commit latency, in seconds."""
+        self._compactable_through = BEFORE_LOG
         self._compact_through = BEFORE_LOG
         self._compacted_through = BEFORE_LOG
         self._records_since_compaction = self._bytes_since_compaction = 0
@@ -158,26 +159,26 @@ class GroupCommit:
         self._compactions = self._checkpoints = self._waits_for_space = 0
         self._latencies_us = Histogram()
 
-    # --- what is asked for ---
+    # --- submitting ---
 
     def submit(self, job: Job) -> None:
-        """Behind everything submitted before."""
+        """Add a job to the end of the queue."""
         self._submitted += 1
         self._jobs.put(job)
 
     def request_compaction(self, through: Slot) -> None:
-        """Slots up to ``through`` may go."""
-        self._may_go_through = max(self._may_go_through, through)
+        """Allow compaction of the slots up to ``through``."""
+        self._compactable_through = max(self._compactable_through, through)
         self.submit(Look(is_compaction_asked=True))
 
     def may_write_here(self, is_fast_below_s: float) -> bool:
-        """Whether nothing waits or is under way, and the disk has been fast lately."""
+        """Return whether the caller's thread may write directly: no job is pending, and recent commits were fast."""
         return self._submitted == self._finished and self._recent_s <= is_fast_below_s
 
-    # --- what comes next ---
+    # --- scheduling ---
 
     def next_job(self, wait_s: float) -> Job | None:
-        """The next one in order; None: none came within ``wait_s`` seconds."""
+        """Return the next job, or None if none arrives within ``wait_s`` seconds."""
         job, self._held = self._held, None
         if job is not None or (wait_s <= 0.0 and self._jobs.empty()):
             return job
@@ -187,14 +188,14 @@ class GroupCommit:
             return None
 
     def begin(self, job: Job) -> Work:
-        """What is done for this job, together with everything that waits behind it and may go along."""
+        """Return the work for ``job``. A write is grouped with the writes queued behind it."""
         return self._gather(job) if isinstance(job, Submitted) else job
 
     def _gather(self, first: Submitted) -> Group:
-        """Everything that waits, in order, up to a job of another kind."""
+        """Group ``first`` with the following queued writes, up to the size limit or a job of another kind."""
         group = [first]
         size = 0
-        while size < GROUP_BYTES_MAX and not self._jobs.empty():  # nobody else takes any
+        while size < GROUP_BYTES_MAX and not self._jobs.empty():  # this is the only consumer
             size += sum([len(record.value) for record in group[-1].write.slots])
             job = self._jobs.get_nowait()
             if not isinstance(job, Submitted):
@@ -204,7 +205,10 @@ class GroupCommit:
         return Group(group)
 
     def after(self) -> Step | Checkpoint | None:
-        """What is due before the next job: of compaction a step when nothing waits, and under load now and then."""
+        """Return the checkpoint or compaction step that is due before the next job, if any.
+
+        Compaction runs when the queue is empty, and under load often enough to keep up with the writes.
+        """
         if self._store.checkpoint_at_s <= self._clock():
             return Checkpoint()
         if not self._is_compaction_wanted:
@@ -214,7 +218,7 @@ class GroupCommit:
 
     @property
     def checkpoint_in_s(self) -> float:
-        """Seconds until a checkpoint is due, below 0 if it is; infinity: nothing waits for one."""
+        """Seconds until the next checkpoint: negative if it is overdue, infinity if none is needed."""
         return self._store.checkpoint_at_s - self._clock()
 
     @property
@@ -223,21 +227,21 @@ class GroupCommit:
 
     @property
     def _has_written_a_step(self) -> bool:
-        """Whether as much was written since the last step as one drops."""
+        """Whether as much was written since the last compaction step as one step deletes."""
         return (
             self._records_since_compaction >= self._compaction_slots_max or self._bytes_since_compaction >= _STEP_BYTES
         )
 
-    # --- doing it ---
+    # --- performing ---
 
     def perform(self, work: Work) -> bool:
-        """Do it, and say what has become durable; False: the disk is full, and nothing of it was written.
+        """Perform ``work`` and report what became durable. Return False if the disk is full and nothing was written.
 
-        Then it is the next that is performed, once ``make_space`` or somebody else has made room.
+        After False, the caller must retry the same work before any other, once space has been freed (see
+        ``make_space``).
 
-        Raises
-        ------
-        StorageError: the outcome is unknown; nothing may be performed any more.
+        Raises:
+            StorageError: The outcome is unknown. No more work may be performed.
         """
         match work:
             case Group() | Floor() | Abstention():
@@ -248,10 +252,10 @@ class GroupCommit:
                     self.is_waiting_for_space = True
                     return False
                 self.is_waiting_for_space = False
-                self._tell(work)
+                self._report_durable(work)
             case Look():
                 if work.is_compaction_asked:
-                    self._look_at_retained()
+                    self._update_compaction_target()
                 self._finished += 1
             case Last():
                 self._finished += 1
@@ -270,7 +274,7 @@ class GroupCommit:
         else:
             self._store.install_floor(work.through, work.membership)
 
-    def _tell(self, work: Group | Floor | Abstention) -> None:
+    def _report_durable(self, work: Group | Floor | Abstention) -> None:
         if isinstance(work, Group):
             self._on_durable(work.submitted[-1].ticket)
             self._finished += len(work.submitted)
@@ -280,10 +284,10 @@ class GroupCommit:
             self._finished += 1
 
     def write_here(self, write: LogWrite) -> bool:
-        """Make ``write`` durable at once, where ``may_write_here``; False: the disk is full, nothing was written.
+        """Make ``write`` durable on the calling thread. Return False if the disk is full and nothing was written.
 
-        Where somebody has to learn that a checkpoint comes to be due, or that a step of compaction is, a ``Look``
-        follows. Raises ``StorageError``.
+        Call this only if ``may_write_here`` returned True. It wakes the log thread if the write makes a checkpoint or a
+        compaction step due. Raises ``StorageError``.
         """
         before_s = self._store.checkpoint_at_s
         try:
@@ -296,8 +300,8 @@ class GroupCommit:
         return True
 
     def make_space(self) -> bool:
-        """Drop a step of what may go, though it is not due; False if nothing may or can. Raises ``StorageError``."""
-        self._look_at_retained()
+        """Run a compaction step early to free space, and return whether one ran. Raises ``StorageError``."""
+        self._update_compaction_target()
         return self._is_compaction_wanted and self._compact()
 
     def _write(self, writes: list[LogWrite]) -> None:
@@ -305,19 +309,22 @@ class GroupCommit:
         self._store.write(writes)
         self._count(writes, self._clock() - began_s)
 
-    def _look_at_retained(self) -> None:
+    def _update_compaction_target(self) -> None:
         self._compact_through = self._store.compaction_target(
-            self._may_go_through, retained_slots=self._retained_slots, retained_bytes=self._retained_bytes
+            self._compactable_through, retained_slots=self._retained_slots, retained_bytes=self._retained_bytes
         )
 
     def _compact(self) -> bool:
-        """False: there is no room even for that, while somebody looks at the log; it is wanted again later."""
+        """Run one compaction step. Return False if the disk is full and a reader pins the free pages.
+
+        A later request tries the step again.
+        """
         try:
             self._compacted_through = self._store.compact(self._compact_through, slots_max=self._compaction_slots_max)
         except StorageFull:
             self._compact_through = self._compacted_through
             return False
-        self._look_at_retained()
+        self._update_compaction_target()
         self._records_since_compaction = self._bytes_since_compaction = 0
         self._compactions += 1
         self._on_compacted(self._compacted_through)
@@ -336,7 +343,7 @@ class GroupCommit:
         self._latencies_us.add(int(seconds * 1e6))
 
     def statistics(self) -> WriterStatistics:
-        """Counts so far; from any thread."""
+        """Return the current counters. Safe to call from any thread."""
         return WriterStatistics(
             self._commits,
             self._writes,

@@ -1,9 +1,7 @@
-"""The log's store as a protocol: LMDB serves it in production, memory in the simulator and in tests.
+"""The protocols of a log store. Production uses LMDB; the simulator and tests use memory.
 
-It is synchronous and belongs to one thread; who waits for it, and how, is the node's matter. One set of contract
-tests runs against every implementation (``tests/unit/storage``).
-
-Never: know LMDB.
+All methods are synchronous, and the node decides which thread calls them. One set of contract tests runs against every
+implementation (``tests/unit/storage``).
 """
 
 from __future__ import annotations
@@ -20,14 +18,13 @@ from replog.paxos.recovered_state import Recovered
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Who a data directory belongs to. Written once, by ``replog init``.
+    """The cluster and node that a data directory belongs to. Written once, when the directory is formatted.
 
-    Parameters
-    ----------
-    cluster: 16 random bytes, the same on all members.
-    node: whose promises are in it.
-    incarnation: 16 random bytes, made anew whenever a directory is formatted (P9).
-    membership: the members the cluster was founded with.
+    Attributes:
+        cluster: The 16-byte cluster id, equal on all members.
+        node: The id of the node.
+        incarnation: 16 random bytes, generated each time a directory is formatted (P9).
+        membership: The cluster's initial members.
     """
 
     cluster: bytes
@@ -37,85 +34,95 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class DurableLog(Protocol):
-    """Everything Paxos must not forget. ``write`` returns only when it is durable (P1)."""
+    """Stable storage for a Paxos acceptor. ``write`` returns only after the data is durable (P1)."""
 
     identity: Identity
 
     def recover(self) -> Recovered:
-        """Read what the store remembers; called once, before anything else."""
+        """Load the stored Paxos state. Call this once, before any other method."""
 
     def write(self, writes: list[LogWrite]) -> None:
-        """Make all of ``writes``, in order, durable in one transaction. A membership replaces an older version only.
+        """Apply ``writes`` in order, atomically and durably. A membership is stored only if its version is newer.
 
-        Raises
-        ------
-        StorageFull: there is no space; nothing was written, and the same may be tried again.
-        StorageError: it failed; the outcome is unknown and the process must end.
+        Raises:
+            StorageFull: The disk is full. Nothing was written, and the call may be retried.
+            StorageError: The write failed with an unknown outcome. The process must exit.
         """
 
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """Records of ``from_slot..through``, ascending, stopping at a limit but never before the first record.
+        """Return the records of ``from_slot..through`` in order, within the limits. The first may exceed ``bytes_max``.
 
-        Safe beside a ``write`` in another thread. Stops before the first absent slot. Raises ``Damaged`` if the
-        *first* record is damaged; stops before a later damaged one.
+        Stops before the first missing or corrupt slot, and raises ``Damaged`` if the very first record is corrupt. Safe
+        to call while another thread writes.
         """
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """A state standing at ``through`` was installed: drop every slot up to it and remember it as floor,
-        and ``membership`` if it is newer than what is remembered. Raises ``StorageError``."""
+        """Delete all slots up to ``through`` after a snapshot was installed, and make that the compaction point.
+
+        Also stores ``membership`` if it is newer than the stored one. Raises ``StorageError``.
+        """
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
-        """How far slots should go now, if those up to ``through`` may go and this much is kept of them."""
+        """Return the slot to compact through now, given that compaction is allowed up to ``through``.
+
+        ``retained_slots`` and ``retained_bytes`` specify how much of the compactable log to keep.
+        """
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """Drop at most ``slots_max`` slots at or below ``through``; returns the new ``compacted_through``.
+        """Delete at most ``slots_max`` slots at or below ``through``, and return the new ``compacted_through``.
 
         Raises ``StorageError``.
         """
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:
-        """Verify at most ``slots_max`` chosen slots from ``from_slot`` on, without copying their values.
+        """Verify the checksums of at most ``slots_max`` chosen slots from ``from_slot`` on, without copying values.
 
-        Returns where to go on (1 when the end was reached) and the damaged slots. Safe beside a ``write``.
+        Returns the slot to continue at (1 after the end) and the corrupt slots. Safe to call while another thread
+        writes.
         """
 
     def is_nearly_full(self) -> bool:
-        """Whether new commands should be refused for want of space; cheap, from any thread."""
+        """Return whether space is so low that new commands should be refused. Cheap, and safe from any thread."""
 
     def is_short(self) -> bool:
-        """Whether what is kept for others alone should go, before it is nearly full; cheap, from any thread."""
+        """Return whether space is low enough to drop the slots that are retained only for other nodes and readers.
+
+        This becomes true before ``is_nearly_full``. Cheap, and safe from any thread.
+        """
 
     @property
     def file_bytes(self) -> int:
-        """Size of the log on its disk, part of it allocated ahead of use."""
+        """The size of the log on disk, including preallocated space."""
 
     @property
     def free_bytes(self) -> int:
-        """Of that, what was used and will be used again: the file never shrinks. Reads a few pages; 0 if it can't,
-        since only people ask."""
+        """The bytes in the log file that are free for reuse; the file never shrinks.
+
+        Reads a few pages. The value is only for monitoring, so it is 0 if the read fails.
+        """
 
     def close(self) -> None:
-        """Release files and locks. Nothing unwritten is written."""
+        """Release files and locks, without writing anything."""
 
 
 class LogStore(DurableLog, Protocol):
-    """The log as a node uses it: what is durable need not be in the place where it stays yet."""
+    """The log as a node uses it: a ``DurableLog`` that may hold writes in a journal until the next checkpoint."""
 
     lack: str
-    """What it has to do without, in words for a person; empty: nothing. Known once it has recovered."""
+    """A warning for the operator if the store runs without its journal; otherwise empty. Set by ``recover``."""
 
     @property
     def checkpoint_at_s(self) -> float:
-        """When ``checkpoint`` is due, by ``time.perf_counter``; infinity: nothing waits for it."""
+        """The ``time.perf_counter`` time at which ``checkpoint`` is due; infinity if none is needed."""
 
     def checkpoint(self) -> None:
-        """Bring what is durable elsewhere to the place where it stays. Belongs to whoever writes.
+        """Copy the journaled writes into the main store. Only the writing thread may call this.
 
         Raises ``StorageError``.
         """
 
     def abstain(self, reason: str) -> None:
-        """Make durable that whoever starts from this log must not vote, and why (P9). Raises ``StorageError``."""
+        """Durably record that this node must not vote, and why (P9). Raises ``StorageError``."""
 
     def finish(self) -> None:
-        """A clean stop: ``checkpoint``, and nothing is written any more. Raises ``StorageError``."""
+        """Write a final checkpoint for a clean shutdown. No write may follow. Raises ``StorageError``."""

@@ -1,23 +1,15 @@
-"""The durable log in LMDB: one synchronous transaction a call, every record checked whenever it is read.
+"""The log store in LMDB: each write is one fsynced transaction, and each read verifies checksums.
 
-It owns what Paxos must not forget: promise, acceptances, positions, membership, identity. It knows nothing of ballots'
-meaning beyond order. The rules it protects: what ``write`` returned from is durable (P1); a damaged record is never
-reported as absent, and damage outside what is known chosen makes the node abstain (P10).
+It stores the promise, the accepted values, the position, the membership and the identity. Data is durable when
+``write`` returns (P1). A corrupt record is never reported as absent, and corruption outside the chosen slots makes the
+node abstain (P10).
 
-Small records live in the main tree and slots in a named one, so that a transaction touches two leaves and the list of
-free pages. Every transaction writes the position record with its own number: that is how an old tree is told from the
-newest (see ``storage.lmdb.page_check``).
+Small records are in the main tree and slots in a sub-database, so a transaction touches two leaves and the free list.
+Every transaction writes its own number into the position record, which lets ``storage.lmdb.page_check`` tell an old
+tree from the newest.
 
-After one failed transaction nothing is written any more: its outcome is unknown, and the kernel has dropped the pages
-it could not write, so a second attempt would succeed and prove nothing.
-
-Never: retry a failed sync.
-
-The checksums of the acceptances above ``chosen_through``, and their sum.
-
-The sum is written with every transaction, so that a record that vanished from above ``chosen_through``, or an older one
-that came back whole, is noticed (P10). Slots come in ascending runs and leave from the lowest on, so runs are what is
-kept: a run that comes or goes costs one addition, and only a slot accepted again is looked at by itself.
+After a failed transaction the store refuses all writes. A failed fsync must never be retried
+(``storage.files.fail_stop``).
 """
 
 from __future__ import annotations
@@ -56,13 +48,18 @@ from .records import (
     seal_slots,
     slot_checksum,
 )
-from .scan import Judged, LogScan, damaged_slots, read_slots
+from .scan import LogScan, VerifiedSlots, damaged_slots, read_slots
 from .space import MIB, LogLimits, LogSpace
-from .write_batch import Change, Joined, join_writes
+from .write_batch import LogTransaction, MergedWrites, join_writes
 
 
 class UnchosenSum:
-    """How many acceptances stand above ``chosen_through``, and the sum of their checksums."""
+    """The number of accepted slots above ``chosen_through``, and the sum of their checksums.
+
+    Every transaction stores both, so recovery detects a record that has vanished or reverted to an older valid version
+    (P10). Slots arrive and become chosen in ascending order, so they are kept as runs. Only a slot that is accepted
+    again needs individual handling.
+    """
 
     def __init__(self) -> None:
         self.count = 0
@@ -70,7 +67,7 @@ class UnchosenSum:
         self._runs: deque[tuple[list[Slot], list[int]]] = deque()
 
     def store(self, slots: list[Slot], checksums: list[int]) -> None:
-        """These slots, ascending, have these checksums from now on."""
+        """Add or replace the checksums of ``slots``, which must ascend."""
         if not slots:
             return
         if self._runs and slots[0] <= self._runs[-1][0][-1]:
@@ -80,7 +77,7 @@ class UnchosenSum:
         self.sum += sum(checksums)
 
     def release(self, through: Slot) -> None:
-        """Slots up to ``through`` are chosen: they leave."""
+        """Remove the slots up to ``through``, which are now chosen."""
         while self._runs and self._runs[0][0][0] <= through:
             slots, checksums = self._runs.popleft()
             leaving = bisect_right(slots, through)
@@ -90,7 +87,7 @@ class UnchosenSum:
                 self._runs.appendleft((slots[leaving:], checksums[leaving:]))
 
     def _joined_with(self, slots: list[Slot], checksums: list[int]) -> tuple[list[Slot], list[int]]:
-        """All of them as one run, with what comes now written over it; nothing is left here meanwhile."""
+        """Remove all runs and return them merged with the given slots, whose checksums take precedence."""
         newest: dict[Slot, int] = {}
         for run in (*self._runs, (slots, checksums)):
             newest.update(zip(*run, strict=True))
@@ -102,17 +99,17 @@ class UnchosenSum:
 
 _DROP_SLOTS_MAX: Final = 1024
 _FREE_BYTES_ENOUGH: Final = 16 * MIB
-"""More free pages than this are of use only to retain more slots, so slots beyond their number stay."""
+"""With this much reusable space in the file, slots beyond ``retained_slots`` are kept: deleting gains nothing."""
 _RECORD_OVERHEAD_BYTES: Final = 4096 + 64
-"""Of a record's last page and of the way to it; what its other pieces leave of their pages is a 64th at most."""
+"""An upper bound for a record's last page and branch entries. Its other chunks waste at most 1/64 of their size."""
 _APPENDED_OVERHEAD_BYTES: Final = 128
 _READER_CHECK_COMMITS: Final = 4096
 
 
 class LmdbLogStore:
-    """Satisfies ``contract.LogStore``; made by ``DataDirectory.open_log``.
+    """A ``DurableLog`` in LMDB, normally used behind the write-ahead journal.
 
-    ``write``, ``compact`` and ``install_floor`` belong to one thread; ``read`` may be called from any.
+    Only one thread may call ``write``, ``compact`` and ``install_floor``. Any thread may call ``read``.
     """
 
     def __init__(self, path: Path, opened: LogEnvironment, limits: LogLimits) -> None:
@@ -124,7 +121,7 @@ class LmdbLogStore:
         self._map_lock = threading.Lock()
         self._space = LogSpace(opened.env, opened.slots, path / DATA_FILE, limits, self._map_lock)
         self.position = opened.position
-        """Where the log stands, by its last transaction; from any thread."""
+        """The position record of the last transaction. Safe to read from any thread."""
         self._promise = BALLOT_ZERO
         self._membership = opened.identity.membership
         self._unchosen = UnchosenSum()
@@ -132,13 +129,13 @@ class LmdbLogStore:
         self._is_distrust_stored = not opened.distrust
         self._has_slots_below_floor = False
         self._is_recovered = False
-        self._judged = Judged()
+        self._judged = VerifiedSlots()
         self.failure = Failure()
         self._commits = 0
 
     @classmethod
     def open(cls, path: Path, expected: Identity | None, limits: LogLimits | None = None) -> LmdbLogStore:
-        """The log in the folder ``path``, see ``open_log_environment``. Raises ``StorageError``."""
+        """Check and open the log in the directory ``path``. Raises ``StorageError``."""
         limits = limits or LogLimits()
         opened = open_log_environment(path, expected, map_step_bytes=limits.map_step_bytes)
         try:
@@ -147,13 +144,13 @@ class LmdbLogStore:
             opened.env.close()
             raise
 
-    # --- what it remembers ---
+    # --- recovery and reading ---
 
     def recover(self) -> Recovered:
-        """See ``contract.LogStore``; may be called again after writes of the owner.
+        """Load and verify the stored Paxos state. May be called again after writes.
 
-        Every record above ``chosen_through`` is verified, and of the chosen ones the newest ``recover_bytes_max``
-        bytes, once: the others are verified when they are read, and by a scrub.
+        Verifies every record above ``chosen_through`` and, once, the newest ``recover_bytes_max`` bytes of chosen
+        records. Older records are verified when they are read or scrubbed.
         """
         with self._map_lock, begin_reading(self._env, buffers=True) as transaction:
             position = decode_position(transaction.get(POSITION_KEY))
@@ -165,7 +162,7 @@ class LmdbLogStore:
         self.distrust_if(scan.distrust())
         highest = max((record.ballot for record in scan.unchosen), default=BALLOT_ZERO)
         if highest > promise and not self._distrust:
-            self.distrust_if(f"an acceptance at ballot {highest} stands above the promise {promise}")
+            self.distrust_if(f"an acceptance at ballot {highest} is above the promise {promise}")
         self._promise = max(promise, highest)
         self.position = position
         self._unchosen = UnchosenSum()
@@ -201,14 +198,13 @@ class LmdbLogStore:
             return self.identity.membership
 
     def distrust_if(self, reason: str, *, is_stored: bool = False) -> None:
-        """Remember the first reason not to vote; it is stored with the next write and stays for ever (P10)."""
+        """Record a reason to abstain, unless one exists. The next write stores it permanently (P10)."""
         if reason and not self._distrust:
             self._distrust = reason
             self._is_distrust_stored = is_stored
 
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """See ``contract.LogStore``; a chosen slot that should be here, by the same transaction, and is not counts as
-        damaged (P10)."""
+        """Read a range of slots. Raises ``Damaged`` if the first slot is corrupt, or is chosen but missing (P10)."""
         if from_slot <= self.position.compacted_through:
             return []
         last = Slot(min(through, from_slot + slots_max - 1))
@@ -220,7 +216,7 @@ class LmdbLogStore:
         return found
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:
-        """See ``contract.LogStore``."""
+        """Verify a bounded number of chosen slots. Return the next slot to check and the corrupt slots."""
         with self._map_lock, begin_reading(self._env, buffers=True) as transaction:
             position = decode_position(transaction.get(POSITION_KEY))
             first = Slot(max(from_slot, position.compacted_through + 1))
@@ -232,16 +228,16 @@ class LmdbLogStore:
     # --- writing ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """See ``contract.LogStore``."""
+        """Apply ``writes`` in order, atomically and durably."""
         joined = join_writes(writes, floor=self.position.compacted_through)
         records = joined.records
         self._prepare(_need_bytes(records), is_essential=not records)
         self._store(joined, self.position.journal)
 
     def reserve(self, records: list[AcceptedSlot], *, append_above: Slot) -> bool:
-        """Keep space for ``records`` until ``commit``; False if there is none.
+        """Reserve space for ``records`` until the next ``commit``. Return False if there is not enough.
 
-        ``append_above``: the highest slot that there is a record or a reservation for. Raises ``StorageError``.
+        ``append_above`` is the highest slot that has a record or a reservation. Raises ``StorageError``.
         """
         self.failure.refuse()
         need_bytes = _need_bytes(records)
@@ -253,20 +249,21 @@ class LmdbLogStore:
             raise self.failure.of(self.path / DATA_FILE, error) from error
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """Make durable in one transaction what space was reserved for, and how far the journal is covered by it.
+        """Durably store ``writes``, for which space was reserved, and the journal ``mark`` in one transaction.
 
-        Raises ``StorageError``: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         self.failure.refuse()
         self._store(join_writes(writes, floor=self.position.compacted_through), mark)
         self._space.release()
 
-    def _store(self, joined: Joined, mark: JournalMark) -> None:
+    def _store(self, joined: MergedWrites, mark: JournalMark) -> None:
         records = joined.records
         slots = [record.slot for record in records]
         checksums, pairs = seal_slots(records)
         chosen_through = max(self.position.chosen_through, joined.chosen_through)
-        change = Change(
+        change = LogTransaction(
             position=msgspec.structs.replace(self._advance(slots, checksums, chosen_through), journal=mark),
             slots=slots,
             pairs=pairs,
@@ -277,10 +274,11 @@ class LmdbLogStore:
         self._transact(change)
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
-        """How far slots should go now, if those up to ``through`` may go.
+        """Return the slot to compact through now, given that compaction is allowed up to ``through``.
 
-        With more than ``retained_bytes`` in use the oldest go; beyond ``retained_slots`` they go while few are free: a
-        file never shrinks. Where there is no other space, half of those retained go, then half of the rest.
+        If the log exceeds ``retained_bytes``, the oldest slots are deleted. Slots beyond ``retained_slots`` are deleted
+        only while the file has few free pages, because the file never shrinks. If disk space is short, each call gives
+        up half of the retained slots.
         """
         before = self.position.compacted_through
         used_bytes, free_bytes = self._space.used_and_free_bytes()
@@ -292,13 +290,13 @@ class LmdbLogStore:
         return max(before, beyond) if free_bytes < _FREE_BYTES_ENOUGH else before
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """See ``contract.LogStore``. What may go is chosen, so ``chosen_through`` is at least ``through`` afterwards.
+        """Delete old slots up to ``through``, and return the new ``compacted_through``.
 
-        One call drops about 4 MiB at most, so that large slots do not hold up a write.
+        Only chosen slots may be compacted, so this also advances ``chosen_through``. One call deletes at most
+        ``slots_max`` slots and about 4 MiB, so that it does not delay writes for long.
 
-        Raises
-        ------
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         before = self.position.compacted_through
         target = Slot(max(before, min(through, before + slots_max)))
@@ -307,23 +305,24 @@ class LmdbLogStore:
         self._prepare(slots_max * _RECORD_OVERHEAD_BYTES, is_essential=True)
         position = self._advance([], [], max(self.position.chosen_through, target))
         self._transact(
-            Change(position=position, promised=self._promised(None), drop_through=target, drop_slots_max=slots_max)
+            LogTransaction(
+                position=position, promised=self._promised(None), drop_through=target, drop_slots_max=slots_max
+            )
         )
         return self.position.compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """See ``contract.LogStore``. The floor is durable first; the slots below it go in bounded transactions.
+        """Durably move the compaction point to ``through``, then delete the slots below it in bounded transactions.
 
-        Raises
-        ------
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         self._prepare(0, is_essential=True)
         floor = max(through, self.position.compacted_through)
         position = self._advance([], [], max(self.position.chosen_through, floor))
         self._has_slots_below_floor = True
         self._transact(
-            Change(
+            LogTransaction(
                 position=msgspec.structs.replace(position, compacted_through=floor),
                 promised=self._promised(None),
                 membership=self._if_newer(membership),
@@ -333,7 +332,7 @@ class LmdbLogStore:
             self.compact(floor, slots_max=_DROP_SLOTS_MAX)
 
     def _advance(self, slots: list[Slot], checksums: list[int], chosen_through: Slot) -> Position:
-        """The position after storing ``slots``: their checksums enter the unchosen sum, chosen slots leave it."""
+        """Update the checksum sum of the unchosen slots for a write, and return the resulting position."""
         self._unchosen.store(slots, checksums)
         self._unchosen.release(chosen_through)
         before = self.position
@@ -344,7 +343,7 @@ class LmdbLogStore:
         )
 
     def _promised(self, promise: Ballot | None) -> Promised | None:
-        """What to store of ``promise``, or of why this node abstains; None: nothing of it has changed."""
+        """Return the promise record to store, or None if neither the promise nor the reason to abstain has changed."""
         if promise is None and self._is_distrust_stored:
             return None
         return Promised(self._promise if promise is None else promise, self._distrust)
@@ -354,27 +353,30 @@ class LmdbLogStore:
 
     def _prepare(self, need_bytes: int, *, is_essential: bool) -> None:
         self.failure.refuse()
-        assert self._is_recovered, "recover() comes before anything else"
+        assert self._is_recovered, "recover() must be called first"
         try:
             self._space.prepare(need_bytes, is_essential=is_essential)
         except (lmdb.Error, OSError) as error:
             raise self.failure.of(self.path / DATA_FILE, error) from error
 
-    def _transact(self, change: Change) -> None:
-        """Make one change durable, or fail for ever. A full map is no failure: nothing was written, and it grows."""
+    def _transact(self, change: LogTransaction) -> None:
+        """Commit ``change`` in one LMDB transaction, with fsync. Any error stops the store permanently.
+
+        The exception is a full memory map: nothing was written, so the map is enlarged and the transaction retried.
+        """
         while True:
             try:
                 try:
                     with self._env.begin(write=True) as transaction:
-                        reached = change.apply(transaction, self._slots)
+                        result = change.apply(transaction, self._slots)
                     break
                 except lmdb.MapFullError:
                     self._space.grow_map_again()
             except BaseException as error:
                 raise self.failure.of(self.path / DATA_FILE, error) from error
-        self.position = reached.position
-        if reached.is_left_below_floor is not None:
-            self._has_slots_below_floor = reached.is_left_below_floor
+        self.position = result.position
+        if result.is_left_below_floor is not None:
+            self._has_slots_below_floor = result.is_left_below_floor
         if change.promised is not None:
             self._promise = change.promised.ballot
         if change.membership is not None:
@@ -384,37 +386,37 @@ class LmdbLogStore:
         if self._commits % _READER_CHECK_COMMITS == 0:
             self._env.reader_check()
 
-    # --- space, and the end ---
+    # --- disk space and shutdown ---
 
     def is_nearly_full(self) -> bool:
-        """See ``contract.LogStore``."""
+        """Return whether space is so low that new commands should be refused."""
         return self._space.is_nearly_full()
 
     def is_short(self) -> bool:
-        """See ``contract.LogStore``."""
+        """Return whether space is low enough to compact retained slots early."""
         return self._space.is_short()
 
     @property
     def file_bytes(self) -> int:
-        """See ``contract.LogStore``."""
+        """The size of the log file, including preallocated space."""
         return self._space.file_bytes
 
     @property
     def free_bytes(self) -> int:
-        """See ``contract.LogStore``."""
+        """The bytes in the log file that are free for reuse."""
         return self._space.free_bytes()
 
     def close(self) -> None:
-        """See ``contract.LogStore``. No other thread may be inside a call."""
+        """Close the LMDB environment. No other thread may be using the store."""
         self._space.close()
         self._env.close()
 
 
 def _need_bytes(records: list[AcceptedSlot]) -> int:
-    """Pages that a transaction takes for ``records`` at most, wherever they stand."""
+    """Return an upper bound for the disk space that ``records`` need at any position in the log."""
     return sum([len(record.value) for record in records]) * 65 // 64 + len(records) * _RECORD_OVERHEAD_BYTES
 
 
 def _appended_bytes(records: list[AcceptedSlot]) -> int:
-    """For records behind all others: their pieces fill pages one after the other, more than half of each."""
+    """Return an upper bound for the disk space of appended records, which fill every page more than half."""
     return sum([len(record.value) for record in records]) * 33 // 16 + len(records) * _APPENDED_OVERHEAD_BYTES

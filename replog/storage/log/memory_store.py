@@ -1,8 +1,7 @@
-"""The log in memory: the same contract as on LMDB, for the simulator and for tests.
+"""An in-memory log store for the simulator and tests, with the same contract as the LMDB store.
 
-``write`` is the moment at which a transaction is durable: what it returned from is there when ``recover`` is asked
-again, as a new process would ask. Records are checked whenever they are read, as those on a disk are. A journal can
-stand in front of it as it stands in front of LMDB.
+A write counts as durable when ``write`` returns: a later ``recover`` finds it. Every read verifies checksums, and a
+journal can be put in front of the store, as in production.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from .records import JournalMark, Position
 
 
 class MemoryLogStore:
-    """Satisfies ``contract.LogStore`` and ``journal_contract.LogBehind``."""
+    """An in-memory implementation of ``LogStore`` and ``LogBehind``."""
 
     def __init__(self, identity: Identity) -> None:
         self.identity = identity
@@ -36,28 +35,28 @@ class MemoryLogStore:
         """The highest slot that ever had a record."""
         self.membership = identity.membership
         self.journal = JournalMark()
-        """How far a journal in front of it is covered."""
+        """The journal position stored with the last checkpoint."""
         self.failure = Failure()
         self.lack = ""
         self.distrust = ""
-        """Why whoever starts from this log must abstain, once that was found; stays for ever."""
+        """Why the node must abstain; empty if it may vote. Once set, it is permanent."""
 
     def begin_anew(self) -> None:
-        """A process that has just begun has seen no write fail."""
+        """Clear the write failure flag, to simulate a process restart."""
         self.failure = Failure()
 
-    # --- what it remembers ---
+    # --- recovery and reading ---
 
     def recover(self) -> Recovered:
-        """See ``contract.LogStore``."""
+        """Load and verify the stored Paxos state."""
         unchosen = [record for slot, record in sorted(self.slots.items()) if slot > self.chosen_through]
         accepted = [record for record in unchosen if _is_sound(record)]
         highest = max((record.ballot for record in accepted), default=BALLOT_ZERO)
         if len(accepted) < len(unchosen):
             slot = next(record.slot for record in unchosen if not _is_sound(record))
-            self.distrust_if(f"the acceptance of slot {slot} is damaged and not known chosen")
+            self.distrust_if(f"the acceptance of slot {slot} is corrupt and not known chosen")
         if highest > self.promise:
-            self.distrust_if(f"an acceptance at ballot {highest} stands above the promise {self.promise}")
+            self.distrust_if(f"an acceptance at ballot {highest} is above the promise {self.promise}")
             self.promise = highest
         return Recovered(
             self.promise,
@@ -70,11 +69,11 @@ class MemoryLogStore:
         )
 
     def distrust_if(self, reason: str) -> None:
-        """Remember the first reason not to vote."""
+        """Record a reason to abstain, unless one exists."""
         self.distrust = self.distrust or reason
 
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """See ``contract.LogStore``."""
+        """Read a range of slots, stopping at a limit or before a missing or corrupt slot."""
         found: list[AcceptedSlot] = []
         size = 0
         for number in range(from_slot, min(through, from_slot + slots_max - 1) + 1):
@@ -86,28 +85,28 @@ class MemoryLogStore:
                 break
             found.append(record)
         if not found and self.compacted_through < from_slot <= through and self._is_unreadable(from_slot):
-            raise Damaged(f"slot {from_slot} is damaged")
+            raise Damaged(f"slot {from_slot} is corrupt")
         return found
 
     def _is_unreadable(self, slot: Slot) -> bool:
-        """Damaged, or missing though it is known chosen."""
+        """Return whether a slot that could not be read counts as corrupt: it has a record, or it is chosen."""
         return slot in self.slots or slot <= self.chosen_through
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:
-        """See ``contract.LogStore``."""
+        """Verify a bounded number of chosen slots. Return the next slot to check and the corrupt slots."""
         first = max(from_slot, self.compacted_through + 1)
         last = min(first + slots_max - 1, self.chosen_through)
         return (Slot(last + 1), self._damaged(first, last)) if first <= last else (Slot(1), [])
 
     def _damaged(self, first: int, last: int) -> list[Slot]:
-        """Which of the chosen slots ``first..last`` are damaged or missing."""
+        """Return the chosen slots in ``first..last`` that are corrupt or missing."""
         slots = map(Slot, range(first, last + 1))
         return [slot for slot in slots if slot not in self.slots or not _is_sound(self.slots[slot])]
 
     # --- writing ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """See ``contract.LogStore``."""
+        """Apply ``writes`` in order, atomically and durably."""
         self._apply(writes)
 
     def _apply(self, writes: list[LogWrite]) -> None:
@@ -128,17 +127,17 @@ class MemoryLogStore:
             self.membership = membership
 
     def reserve(self, records: list[AcceptedSlot], *, append_above: Slot) -> bool:
-        """See ``journal_contract.LogBehind``: there is room."""
+        """Return True, because the in-memory log never runs out of space."""
         return True
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """See ``journal_contract.LogBehind``."""
+        """Apply ``writes`` and store the journal ``mark``."""
         self._apply(writes)
         self.journal = mark
 
     @property
     def position(self) -> Position:
-        """See ``journal_contract.LogBehind``; what tells LMDB's trees apart is not counted."""
+        """The log's position, without the transaction number and checksum sum that only LMDB needs."""
         return Position(
             chosen_through=self.chosen_through,
             compacted_through=self.compacted_through,
@@ -147,16 +146,16 @@ class MemoryLogStore:
         )
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """See ``contract.LogStore``."""
+        """Delete the slots up to ``through`` after a snapshot install, and store a newer membership."""
         self._drop(max(through, self.compacted_through))
         self._follow(membership)
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
-        """See ``contract.LogStore``; bytes are not counted."""
+        """Return the slot to compact through, keeping ``retained_slots``. ``retained_bytes`` is ignored."""
         return max(self.compacted_through, Slot(through - retained_slots))
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """See ``contract.LogStore``."""
+        """Delete at most ``slots_max`` slots up to ``through``, and return the new compaction point."""
         self._drop(Slot(max(self.compacted_through, min(through, self.compacted_through + slots_max))))
         return self.compacted_through
 
@@ -164,43 +163,43 @@ class MemoryLogStore:
         for number in range(self.compacted_through + 1, through + 1):
             self.slots.pop(Slot(number), None)
         self.compacted_through = through
-        self.chosen_through = max(self.chosen_through, through)  # what may go is chosen
+        self.chosen_through = max(self.chosen_through, through)  # only chosen slots are compacted
 
     def abstain(self, reason: str) -> None:
-        """See ``contract.LogStore``."""
+        """Durably record that this node must not vote, and why."""
         self.distrust_if(reason)
 
     checkpoint_at_s = math.inf
-    """See ``contract.LogStore``: what is written is where it stays."""
+    """A checkpoint is never due, because this store has no journal of its own."""
 
     def checkpoint(self) -> None:
-        """See ``contract.LogStore``: there is nothing to do."""
+        """Do nothing, because this store has no journal to checkpoint."""
 
     def finish(self) -> None:
-        """See ``contract.LogStore``: there is nothing to do."""
+        """Do nothing, because this store has no journal to checkpoint at shutdown."""
 
-    # --- space, and the end ---
+    # --- disk space and shutdown ---
 
     def is_nearly_full(self) -> bool:
-        """See ``contract.LogStore``: never."""
+        """Return False, because the in-memory log never runs out of space."""
         return False
 
     def is_short(self) -> bool:
-        """See ``contract.LogStore``: no earlier."""
+        """Return the same as ``is_nearly_full``; the in-memory log has no earlier threshold."""
         return self.is_nearly_full()
 
     @property
     def file_bytes(self) -> int:
-        """See ``contract.LogStore``: of the values."""
+        """The total size of the stored values."""
         return sum(len(record.value) for record in list(self.slots.values()))
 
     @property
     def free_bytes(self) -> int:
-        """See ``contract.LogStore``: it has no file."""
+        """Always 0, because this store has no file."""
         return 0
 
     def close(self) -> None:
-        """See ``contract.LogStore``: nothing is held."""
+        """Do nothing, because this store holds no resources."""
 
 
 def _is_sound(record: AcceptedSlot) -> bool:

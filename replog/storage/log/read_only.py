@@ -1,10 +1,8 @@
-"""What a log holds, for whoever only looks at it: the records of one pinned moment, decoded.
+"""A consistent read-only view of a log, for tools that may run while the node is running.
 
-What is durable in the journal alone belongs to it: a killed node would start with it. Beside a running node the journal
-is read while it is written, so what looks wrong there counts only if nothing was checkpointed meanwhile and a second
-look agrees (J20).
-
-Never: write anything.
+The view includes writes that are only in the journal, because a restarted node would replay them. A running node may be
+writing the journal, so an apparent fault there is reported only if a second read agrees and no checkpoint has happened
+in between (J20).
 """
 
 from __future__ import annotations
@@ -25,11 +23,11 @@ from replog.paxos.values import genesis_of
 from replog.storage.lmdb.page_check import PageReport
 from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 
-from .environment import LOG_LAYOUT, NEVER_FRESH
+from .environment import LOG_LAYOUT, UNUSABLE_LOG_ADVICE
 from .interface import Identity
 from .journal.file import name_of
 from .journal.format import decode_body
-from .journal.recovery import judge_journal
+from .journal.recovery import inspect_journal
 from .journal.store import Overlay
 from .records import (
     IDENTITY_KEY,
@@ -46,21 +44,20 @@ from .records import (
     decode_slot,
     slot_of_key,
 )
-from .scan import Judged, LogScan, slots_from
+from .scan import LogScan, VerifiedSlots, slots_from
 
 _TRIES: Final = 50
 
 
 @attrs.frozen
-class JournalLook:
-    """What stands in the journal beyond the log.
+class JournalReport:
+    """What a read-only tool found in the journal after the last checkpoint.
 
-    Parameters
-    ----------
-    file_bytes: size of the file; 0: there is none, or none that is needed.
-    groups: the writes of each record, in order.
-    damage: why a node that starts on it must abstain; empty: it need not.
-    refusal: why none starts on it; empty: one does.
+    Attributes:
+        file_bytes: The size of the journal file; 0 if there is none or none is needed.
+        groups: The writes of each record, in order.
+        damage: Why a node that starts with this journal must abstain; otherwise empty.
+        refusal: Why a node would refuse to start with this journal; otherwise empty.
     """
 
     file_bytes: int = 0
@@ -70,89 +67,89 @@ class JournalLook:
 
 
 class PinnedLog:
-    """One moment of a log; valid inside ``open_pinned_log`` only."""
+    """A consistent read-only view of a log. Valid only inside the ``open_pinned_log`` block."""
 
     def __init__(self, environment: PinnedEnvironment, path: Path) -> None:
         self._transaction = environment.transaction
         (self._slots,) = environment.trees
         self.pages: PageReport = environment.pages
         self.file_bytes = environment.file_bytes
-        self.journal = self._look_at_journal(path)
+        self.journal = self._read_journal(path)
         self._overlay = Overlay(self.position().compacted_through)
         for writes in self.journal.groups:
             self._overlay.add(writes)
         self._is_sure = not (self.journal.damage or self.journal.refusal) or (
-            self._look_at_journal(path) == self.journal and environment.is_newest()
+            self._read_journal(path) == self.journal and environment.is_newest()
         )
 
     @property
     def is_sure(self) -> bool:
-        """Whether what is wrong with the journal is so, and no writer was at it."""
+        """Whether the journal was read reliably: any fault found in it is not the effect of a concurrent write."""
         return self._is_sure
 
-    def _look_at_journal(self, path: Path) -> JournalLook:
+    def _read_journal(self, path: Path) -> JournalReport:
         mark = self.position().journal
         if mark.id == NO_JOURNAL:
-            return JournalLook()
+            return JournalReport()
         owner: Identity | None = None
         with contextlib.suppress(Damaged):
             owner = self.identity()
         try:
-            opened = judge_journal(name_of(path), owner, mark)
+            opened = inspect_journal(name_of(path), owner, mark)
             groups = tuple(decode_body(body) for body in opened.found.bodies)
         except StorageError as error:
-            return JournalLook(refusal=str(error))
+            return JournalReport(refusal=str(error))
         size = name_of(path).stat().st_size if opened.ring is not None else 0
-        return JournalLook(size, groups, opened.found.damage)
+        return JournalReport(size, groups, opened.found.damage)
 
     def identity(self) -> Identity:
-        """Raises ``Damaged``."""
+        """Return the identity stored in the log. Raises ``Damaged``."""
         return decode_identity(self._transaction.get(IDENTITY_KEY))
 
     def identity_record(self) -> bytes | None:
-        """As it is stored."""
+        """Return the raw bytes of the identity record, or None if it is missing."""
         data = self._transaction.get(IDENTITY_KEY)
         return None if data is None else bytes(data)
 
     def membership(self) -> Membership:
-        """Raises ``Damaged``."""
+        """Return the newest membership in LMDB or the journal. Raises ``Damaged``."""
         stored = decode_membership(self._transaction.get(MEMBERSHIP_KEY))
         later = [write.membership for write in self._overlay.writes if write.membership is not None]
         return max([stored, *later], key=lambda membership: membership.version)
 
     def position(self) -> Position:
-        """That of the log itself. Never damaged: checking the structure read it."""
+        """Return LMDB's position record, ignoring the journal. The structure check has already verified the record."""
         return decode_position(self._transaction.get(POSITION_KEY))
 
     @property
     def chosen_through(self) -> Slot:
-        """By the log, or by the journal if that is further."""
+        """The end of the chosen prefix of the log, including journaled writes."""
         return max(self.position().chosen_through, self._overlay.chosen_through)
 
     def promise(self) -> Promised:
-        """Raises ``Damaged``."""
+        """Return the latest promise in LMDB or the journal. Raises ``Damaged``."""
         stored = decode_promise(self._transaction.get(PROMISE_KEY))
         later = [write.promise for write in self._overlay.writes if write.promise is not None]
         return attrs.evolve(stored, ballot=later[-1]) if later else stored
 
     def last_slot(self) -> Slot | None:
-        """The highest slot that has a record."""
+        """Return the highest slot that has a record, or None if the log is empty."""
         cursor = self._transaction.cursor(self._slots)
         last = slot_of_key(cursor.key()) if cursor.last() else Slot(0)
         return max(last, self._overlay.last_slot) or None
 
     def genesis(self) -> bytes:
-        """With which batch the log began; empty if that is not there any more, or can't be read."""
+        """Return the genesis, which identifies the log's first batch; ``b""`` if that is compacted or unreadable."""
         if not self.position().compacted_through:
             for expected, (slot, record) in enumerate(self.slots(1, self.chosen_through + 1), 1):
                 if slot != expected or isinstance(record, Damaged):
-                    break  # what is missing may have been the first one
+                    break  # the missing slot may have held the first batch
                 if genesis := genesis_of(record.value):
                     return genesis
         return b""
 
     def slots(self, first: int, below: int) -> Iterator[tuple[Slot, AcceptedSlot | Damaged]]:
-        """Every record of ``first <= slot < below``, or what is wrong with it, ascending."""
+        """Yield each slot of ``first <= slot < below`` in order, with its record or a ``Damaged`` error."""
         journaled = sorted(slot for slot in self._overlay.records if first <= slot < below)
         for slot, stored in self._stored_slots(first, below):
             while journaled and journaled[0] < slot:
@@ -175,29 +172,27 @@ class PinnedLog:
                 yield slot, error
 
     def scan(self) -> LogScan:
-        """Every record above the floor, verified to its last byte."""
-        scan = LogScan(self.position(), self.file_bytes, Judged())
+        """Verify the checksum of every record in LMDB above the compaction point."""
+        scan = LogScan(self.position(), self.file_bytes, VerifiedSlots())
         scan.run(self._transaction.cursor(self._slots))
         return scan
 
 
 @contextlib.contextmanager
 def open_pinned_log(path: Path) -> Iterator[PinnedLog]:
-    """Check the structure of the log in the folder ``path`` and look at it as it is at this moment.
+    """Check the structure of the log in the directory ``path``, and yield a consistent read-only view.
 
-    Raises ``StorageError`` or ``Damaged``, see ``pinned``.
+    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
     """
     with contextlib.ExitStack() as stack:
-        yield _look_until_sure(path, stack)
+        yield _pin_consistently(path, stack)
 
 
-def _look_until_sure(path: Path, stack: contextlib.ExitStack) -> PinnedLog:
+def _pin_consistently(path: Path, stack: contextlib.ExitStack) -> PinnedLog:
     for _try in range(_TRIES):
         with contextlib.ExitStack() as attempt:
-            log = PinnedLog(attempt.enter_context(pinned(path, LOG_LAYOUT, next_step=NEVER_FRESH)), path)
+            log = PinnedLog(attempt.enter_context(pinned(path, LOG_LAYOUT, next_step=UNUSABLE_LOG_ADVICE)), path)
             if log.is_sure:
                 stack.push(attempt.pop_all())
                 return log
-    raise StorageError(
-        f"{name_of(path)} is written faster than it can be looked at; try again, or stop the node first."
-    )
+    raise StorageError(f"{name_of(path)} changes too fast to be read consistently; try again, or stop the node first.")

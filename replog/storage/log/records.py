@@ -1,13 +1,10 @@
-"""The bytes of every record in ``log/``, each with the crc32c that makes damage visible.
+"""The encoding of every record in the log's LMDB file, each with a CRC-32C.
 
-An LMDB page has no checksum, so a flipped bit would be read back as data. Every record here says what kind it is and
-carries a checksum over that kind, its key and its content: a record that is damaged, or that stands where another
-belongs, is told from one that is absent (P10).
+LMDB has no checksums, so it would return a flipped bit as data. Each checksum here covers the record's kind, key and
+contents. A corrupt or misplaced record can thus be told from an absent one (P10).
 
-The layouts are fixed (``struct``, big-endian) where they are written in every transaction, msgpack where they are
-written once in a while. They know nothing of LMDB; ``docs/STORAGE.md`` draws them.
-
-Never: read a record that fails its checksum.
+Records that every transaction writes have fixed big-endian layouts; the rest use msgpack. ``docs/STORAGE.md`` has
+diagrams.
 """
 
 from __future__ import annotations
@@ -28,11 +25,11 @@ from replog.paxos.values import encode_value
 from .interface import Identity
 
 FORMAT_VERSION: Final = 5
-"""Of everything in ``log/``; another version is refused, never guessed at."""
-FORMAT_BEFORE: Final = 4
-"""Knew no journal. It is read, and raised when a node starts on it."""
+"""The format version of everything in ``log/``. Unknown versions are refused."""
+PREVIOUS_FORMAT: Final = 4
+"""The format version without a journal. A node reads it, and upgrades it at startup."""
 FIRST_RELEASE_FORMAT: Final = 3
-"""Has the records of format 4 and an older layout of submissions. It is read, and raised by ``storage.datadir.migration``."""
+"""The first release's format: as format 4, with an older encoding of commands. ``datadir.migration`` upgrades it."""
 
 IDENTITY_KEY: Final = b"identity"
 MEMBERSHIP_KEY: Final = b"membership"
@@ -42,7 +39,7 @@ SLOTS_NAME: Final = b"slots"
 
 _SLOT_KIND: Final = b"\x01"
 _SLOT = struct.Struct(">Q")
-_PIECE_KEY = struct.Struct(">QH")
+_CHUNK_KEY = struct.Struct(">QH")
 _BALLOT = struct.Struct(">QI")
 _POSITION = struct.Struct(">QQQQIQ")
 _JOURNAL_MARK = struct.Struct(">16sQIQ?")
@@ -50,10 +47,13 @@ _PROMISE = struct.Struct(">QI")
 _CRC = struct.Struct(">I")
 
 SLOT_HEADER_BYTES: Final = _BALLOT.size + _CRC.size
-SLOT_KEY_BYTES: Final = _PIECE_KEY.size
-PIECE_BYTES: Final = 2020
-"""Two pieces fill a page. A larger record would lie in neighbouring pages, which LMDB has to search for."""
-_FIRST_PIECE_BYTES: Final = PIECE_BYTES - SLOT_HEADER_BYTES
+SLOT_KEY_BYTES: Final = _CHUNK_KEY.size
+CHUNK_BYTES: Final = 2020
+"""The size of the chunks that a slot's record is split into. Two chunks fill an LMDB page.
+
+Larger entries would need contiguous overflow pages, which LMDB is slow to find.
+"""
+_FIRST_CHUNK_BYTES: Final = CHUNK_BYTES - SLOT_HEADER_BYTES
 
 _T = TypeVar("_T")
 
@@ -62,32 +62,32 @@ _T = TypeVar("_T")
 
 
 def slot_key(slot: int) -> bytes:
-    """Key of the first piece of a slot's record; big-endian, so that LMDB's byte order is slot order."""
-    return _PIECE_KEY.pack(slot, 0)
+    """Return the key of a slot's first chunk. Keys are big-endian, so that LMDB sorts them by slot."""
+    return _CHUNK_KEY.pack(slot, 0)
 
 
 def slot_of_key(key: bytes | memoryview) -> Slot:
-    """The slot that a piece with this key belongs to."""
+    """Return the slot number in a chunk's key."""
     return Slot(_SLOT.unpack_from(key)[0])
 
 
 def slot_checksum(record: AcceptedSlot) -> int:
-    """Checksum of the acceptance: value, slot, kind and ballot, in this order.
+    """Return the checksum of an accepted slot, over its value, slot number, record kind and ballot in that order.
 
-    The crc of the value came with it and is where this one starts, so the value is not gone through again.
+    It continues from the value's existing CRC, so the value is not read again.
     """
     place = _SLOT.pack(record.slot) + _SLOT_KIND + _BALLOT.pack(*record.ballot)
     return int(crc32c(place, record.crc))
 
 
 def seal_slots(records: list[AcceptedSlot]) -> tuple[list[int], list[tuple[bytes, bytes]]]:
-    """Their checksums, and the keys and bytes of their pieces as they are stored.
+    """Encode slots for LMDB. Return their checksums and the (key, bytes) of all their chunks.
 
-    The write path of every slot: what the records of one ballot have in common is made once.
+    This is on the hot path, so the header is encoded only once per ballot.
     """
     checksums: list[int] = []
     pairs: list[tuple[bytes, bytes]] = []
-    pack_slot, pack_key, pack_crc = _SLOT.pack, _PIECE_KEY.pack, _CRC.pack
+    pack_slot, pack_key, pack_crc = _SLOT.pack, _CHUNK_KEY.pack, _CRC.pack
     ballot: Ballot | None = None
     header = suffix = b""
     for record in records:
@@ -98,21 +98,20 @@ def seal_slots(records: list[AcceptedSlot]) -> tuple[list[int], list[tuple[bytes
         slot, value = record.slot, record.value
         checksum = crc32c(pack_slot(slot) + suffix, record.crc)
         checksums.append(checksum)
-        pairs.append((pack_key(slot, 0), b"".join((header, pack_crc(checksum), value[:_FIRST_PIECE_BYTES]))))
-        if len(value) > _FIRST_PIECE_BYTES:
-            starts = range(_FIRST_PIECE_BYTES, len(value), PIECE_BYTES)
+        pairs.append((pack_key(slot, 0), b"".join((header, pack_crc(checksum), value[:_FIRST_CHUNK_BYTES]))))
+        if len(value) > _FIRST_CHUNK_BYTES:
+            starts = range(_FIRST_CHUNK_BYTES, len(value), CHUNK_BYTES)
             pairs += [
-                (pack_key(slot, piece), value[start : start + PIECE_BYTES]) for piece, start in enumerate(starts, 1)
+                (pack_key(slot, piece), value[start : start + CHUNK_BYTES]) for piece, start in enumerate(starts, 1)
             ]
     return checksums, pairs
 
 
 def check_slot(slot: Slot, data: bytes | memoryview) -> tuple[Ballot, int]:
-    """Check one record without copying its value; returns its ballot and the crc of its value.
+    """Verify a slot's record without copying its value, and return its ballot and the CRC of its value.
 
-    Raises
-    ------
-    Damaged: ballot or value fail the checksum, or the record belongs to another slot.
+    Raises:
+        Damaged: The record fails its checksum or belongs to another slot.
     """
     if len(data) < SLOT_HEADER_BYTES:
         raise Damaged(f"slot {slot}: its record has {len(data)} bytes, fewer than a header; {REPAIR}")
@@ -125,30 +124,29 @@ def check_slot(slot: Slot, data: bytes | memoryview) -> tuple[Ballot, int]:
 
 
 def decode_slot(slot: Slot, data: bytes | memoryview) -> AcceptedSlot:
-    """Check and read one record. Raises ``Damaged``, see ``check_slot``."""
+    """Verify and decode a slot's record. Raises ``Damaged``."""
     ballot, crc = check_slot(slot, data)
     return AcceptedSlot(slot, ballot, crc, bytes(data[SLOT_HEADER_BYTES:]))
 
 
-REPAIR: Final = "a slot known chosen is repaired from the peers when the node runs, any other makes it abstain"
+REPAIR: Final = "a running node repairs a committed slot from its peers; for any other slot it stops voting"
 
 
-# --- records of which there is one -----------------------------------------------------------------------
+# --- singleton records ---
 
 
 NO_JOURNAL: Final = bytes(16)
 
 
 class JournalMark(msgspec.Struct, frozen=True, gc=False):
-    """How far the journal's records are in the log (J7); written with it, so both are of one moment.
+    """How much of the journal is checkpointed into LMDB (J7). Stored in the same transaction as the data.
 
-    Parameters
-    ----------
-    id: of the journal; ``NO_JOURNAL``: there is none.
-    covered: the highest number of a record that is in the log, or that was passed over.
-    end: the block behind the last record that is.
-    last: the number of that record; 0: there was none.
-    is_open: whether a process may have written further records since.
+    Attributes:
+        id: The journal's id, or ``NO_JOURNAL``.
+        covered: The highest sequence number that is checkpointed or was skipped.
+        end: The first block after the last checkpointed record.
+        last: The sequence number of that record; 0 if there is none.
+        is_open: Whether a process may have appended more records since.
     """
 
     id: bytes = NO_JOURNAL
@@ -159,16 +157,16 @@ class JournalMark(msgspec.Struct, frozen=True, gc=False):
 
 
 class Position(msgspec.Struct, frozen=True, gc=False):
-    """Where the log stands; written in every transaction.
+    """The log's position record, which every LMDB transaction writes.
 
-    Parameters
-    ----------
-    transaction: number of the LMDB transaction that wrote it: tells an old tree from the newest one.
-    chosen_through, compacted_through: as in ``Recovered``.
-    last_slot: the highest slot that ever had a record.
-    unchosen_count, unchosen_sum: how many records stand above ``chosen_through``, and the sum of their checksums.
-        A record that vanished, or an older one that came back whole, changes them.
-    journal: how far the journal's records are in it.
+    Attributes:
+        transaction: The number of the transaction that wrote the record, to tell an old tree from the newest.
+        chosen_through: All slots up to this one are known to be chosen.
+        compacted_through: All slots up to this one are compacted.
+        last_slot: The highest slot that ever had a record.
+        unchosen_count: The number of records above ``chosen_through``.
+        unchosen_sum: The sum of their checksums. It reveals a record that vanished or reverted to an older version.
+        journal: How much of the journal is checkpointed.
     """
 
     transaction: int = 0
@@ -182,23 +180,22 @@ class Position(msgspec.Struct, frozen=True, gc=False):
 
 @attrs.frozen
 class Promised:
-    """The promise, and why it is not to be relied on (empty: it is)."""
+    """The promise record: the promised ballot, and the reason why the node abstains (empty if it votes)."""
 
     ballot: Ballot = BALLOT_ZERO
     distrust: str = ""
 
 
 def seal(key: bytes, content: bytes) -> bytes:
-    """Checksum over key and content, then the content."""
+    """Return ``content`` prefixed with a checksum of ``key`` and ``content``."""
     return _CRC.pack(crc32c(content, crc32c(key))) + content
 
 
 def unseal(key: bytes, data: bytes | memoryview | None) -> bytes:
-    """The content of a sealed record.
+    """Verify the checksum that ``seal`` added, and return the content.
 
-    Raises
-    ------
-    Damaged: absent, too short or failing its checksum; formatting wrote it, so absent is damaged too.
+    Raises:
+        Damaged: The record is too short, fails its checksum, or is missing (formatting writes all such records).
     """
     name = key.decode()
     if data is None:
@@ -210,7 +207,7 @@ def unseal(key: bytes, data: bytes | memoryview | None) -> bytes:
 
 
 def encode_position(position: Position) -> bytes:
-    """The record as it is stored."""
+    """Encode the position record, with its checksum."""
     content = _POSITION.pack(
         position.transaction,
         position.chosen_through,
@@ -225,7 +222,7 @@ def encode_position(position: Position) -> bytes:
 
 
 def decode_position(data: bytes | memoryview | None) -> Position:
-    """Of this format or of the one before, which ends before the journal's part. Raises ``Damaged``."""
+    """Decode the position record. Older formats lack the journal mark. Raises ``Damaged``."""
     content = unseal(POSITION_KEY, data)
     size = _POSITION.size + _JOURNAL_MARK.size
     if len(content) == _POSITION.size:
@@ -237,13 +234,13 @@ def decode_position(data: bytes | memoryview | None) -> Position:
 
 
 def encode_promise(promised: Promised) -> bytes:
-    """The record as it is stored."""
+    """Encode the promise record, with its checksum."""
     content = _PROMISE.pack(promised.ballot.round, promised.ballot.node) + promised.distrust.encode()
     return seal(PROMISE_KEY, content)
 
 
 def decode_promise(data: bytes | memoryview | None) -> Promised:
-    """Raises ``Damaged``."""
+    """Verify and decode the promise record. Raises ``Damaged``."""
     content = unseal(PROMISE_KEY, data)
     if len(content) < _PROMISE.size:
         raise Damaged(f"the promise record has {len(content)} bytes, fewer than a ballot")
@@ -252,17 +249,17 @@ def decode_promise(data: bytes | memoryview | None) -> Promised:
 
 
 def encode_membership(membership: Membership) -> bytes:
-    """The record as it is stored."""
+    """Encode the membership record, with its checksum."""
     return seal(MEMBERSHIP_KEY, encode_value(membership))
 
 
 def decode_membership(data: bytes | memoryview | None) -> Membership:
-    """Raises ``Damaged``."""
+    """Verify and decode the membership record. Raises ``Damaged``."""
     return _decode(MEMBERSHIP_KEY, data, Membership)
 
 
 class _StoredIdentity(msgspec.Struct, array_like=True, frozen=True):
-    """``Identity`` behind the version of the format, which is read first."""
+    """An ``Identity`` as stored, preceded by the format version."""
 
     format_version: int
     cluster: bytes
@@ -272,16 +269,16 @@ class _StoredIdentity(msgspec.Struct, array_like=True, frozen=True):
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """The record, and the identity file, as they are stored."""
+    """Encode an identity with its checksum, for both the log's record and the ``identity`` file."""
     membership = msgspec.Raw(encode_value(identity.membership))
     stored = (FORMAT_VERSION, identity.cluster, identity.node, identity.incarnation, membership)
     return seal(IDENTITY_KEY, msgspec.msgpack.encode(stored))
 
 
 def decode_identity(data: bytes | memoryview | None) -> Identity:
-    """Raises ``Damaged``; ``StorageError`` for a format version that is not read, whose message names it and those."""
+    """Verify and decode an identity. Raises ``Damaged``, or ``StorageError`` for an unsupported format version."""
     stored = _decode(IDENTITY_KEY, data, _StoredIdentity)
-    if stored.format_version not in (FIRST_RELEASE_FORMAT, FORMAT_BEFORE, FORMAT_VERSION):
+    if stored.format_version not in (FIRST_RELEASE_FORMAT, PREVIOUS_FORMAT, FORMAT_VERSION):
         raise StorageError(
             f"it has format version {stored.format_version} and this program reads versions {FIRST_RELEASE_FORMAT} "
             f"to {FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
@@ -289,9 +286,9 @@ def decode_identity(data: bytes | memoryview | None) -> Identity:
     return Identity(stored.cluster, stored.node, stored.incarnation, stored.membership)
 
 
-def is_of_format_before(identity: bytes | memoryview | None) -> bool:
+def has_older_format(identity: bytes | memoryview | None) -> bool:
     """Return whether a sound identity record has an older format that is still read."""
-    return format_of(identity) in (FIRST_RELEASE_FORMAT, FORMAT_BEFORE)
+    return format_of(identity) in (FIRST_RELEASE_FORMAT, PREVIOUS_FORMAT)
 
 
 def format_of(identity: bytes | memoryview | None) -> int | None:

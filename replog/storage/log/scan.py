@@ -1,11 +1,10 @@
-"""Reads a log from its newest slot down and judges what it finds: sound, damaged, missing.
+"""Read and verify the slots of a log through an LMDB cursor, and find the corrupt or missing ones.
 
-The verdict on a record depends on where it stands. At or below ``chosen_through`` a record that is damaged or missing
-is the same thing: its value is known to the peers and is fetched again. Above it, what can't be read may have been this
-node's vote, so the node may not vote any more (P10). It knows nothing of files and transactions: a cursor is handed in.
+A corrupt or missing slot at or below ``chosen_through`` can be fetched again from a peer. Above that point, an
+unreadable record may have been this node's vote, so the node must stop voting (P10).
 
-The pieces of a record are put together as the cursor meets them. A piece has no checksum of its own: the record's goes
-over all of them in order, so one that is missing or stands where another belongs makes the record fail it.
+A slot's record is stored in chunks, which are joined here. One checksum covers all chunks in order, so it also detects
+a missing or misplaced chunk.
 """
 
 from __future__ import annotations
@@ -20,27 +19,26 @@ from replog.paxos.messages import AcceptedSlot
 from .records import SLOT_HEADER_BYTES, Position, check_slot, decode_slot, slot_checksum, slot_key, slot_of_key
 
 Record = bytes | memoryview
-"""A record of one piece is a view of its page, valid as long as the cursor's transaction."""
+"""A slot's stored bytes. A single-chunk record is a view into LMDB, valid only during the cursor's transaction."""
 
 
-class Judged(NamedTuple):
-    """What a pass has found of the chosen slots; whoever has written the log since need not go over them again."""
+class VerifiedSlots(NamedTuple):
+    """The chosen slots that an earlier scan verified, and the corrupt ones among them. A later scan skips the rest."""
 
     through: Slot = BEFORE_LOG
     damaged: tuple[Slot, ...] = ()
 
 
 class LogScan:
-    """One pass over all slots above the floor.
+    """One verification pass over all slots above the compaction point, newest first.
 
-    Parameters
-    ----------
-    position: as it is stored.
-    chosen_bytes_max: how many bytes of chosen records are verified; of older ones only the presence is.
-    before: of an earlier pass of this process; of those slots only the damaged ones are looked at again.
+    Args:
+        position: The stored position record.
+        chosen_bytes_max: How many bytes of chosen records to verify. Older ones are only checked for presence.
+        before: The result of this process's previous scan. Of those slots, only the corrupt ones are checked again.
     """
 
-    def __init__(self, position: Position, chosen_bytes_max: int, before: Judged) -> None:
+    def __init__(self, position: Position, chosen_bytes_max: int, before: VerifiedSlots) -> None:
         self._before = before
         self._position = position
         self._bytes_left = chosen_bytes_max
@@ -50,23 +48,23 @@ class LogScan:
         self.has_slots_below_floor = False
 
     def run(self, cursor: Any) -> None:
-        """``cursor`` stands nowhere yet, over the slots, with buffers."""
+        """Scan the log. ``cursor`` must be a new cursor over the slots, from a transaction with ``buffers=True``."""
         floor = self._position.compacted_through
-        judged_through = max(floor, self._before.through)
+        verified_through = max(floor, self._before.through)
         missing_below = self._position.chosen_through + 1
         for slot, data in slots_backwards(cursor):
-            if slot <= judged_through:
+            if slot <= verified_through:
                 break
             if slot > self._position.chosen_through:
-                self._judge_unchosen(slot, data)
+                self._verify_unchosen(slot, data)
                 continue
-            self._judge_chosen(slot, data, missing_below)
+            self._verify_chosen(slot, data, missing_below)
             missing_below = slot
             if self._bytes_left <= 0:
-                self._look_for(cursor, judged_through + 1, slot)
-                missing_below = judged_through + 1
+                self._check_presence(cursor, verified_through + 1, slot)
+                missing_below = verified_through + 1
                 break
-        self._miss(judged_through + 1, missing_below)
+        self._mark_missing(verified_through + 1, missing_below)
         self.damaged_chosen += [slot for slot in self._before.damaged if slot > floor and _is_damaged(cursor, slot)]
         self.has_slots_below_floor = cursor.first() and slot_of_key(cursor.key()) <= floor
         self.unchosen.reverse()
@@ -74,14 +72,14 @@ class LogScan:
         self.damaged_chosen.sort()
 
     @property
-    def judged(self) -> Judged:
-        """For the next pass."""
-        return Judged(self._position.chosen_through, tuple(self.damaged_chosen))
+    def judged(self) -> VerifiedSlots:
+        """The result to pass to the next scan, so that it skips the slots verified here."""
+        return VerifiedSlots(self._position.chosen_through, tuple(self.damaged_chosen))
 
     def distrust(self) -> str:
-        """Why the node must not vote, or empty."""
+        """Return the reason why the node must not vote, or ``""`` if it may."""
         if self.damaged_unchosen:
-            return f"the acceptance of slot {self.damaged_unchosen[0]} is damaged and not known chosen"
+            return f"the acceptance of slot {self.damaged_unchosen[0]} is corrupt and not known chosen"
         unchosen_sum = sum(slot_checksum(record) for record in self.unchosen)
         if (len(self.unchosen), unchosen_sum) != (self._position.unchosen_count, self._position.unchosen_sum):
             return (
@@ -90,33 +88,33 @@ class LogScan:
             )
         return ""
 
-    def _judge_unchosen(self, slot: Slot, data: Record) -> None:
+    def _verify_unchosen(self, slot: Slot, data: Record) -> None:
         try:
             self.unchosen.append(decode_slot(slot, data))
         except Damaged:
             self.damaged_unchosen.append(slot)
 
-    def _judge_chosen(self, slot: Slot, data: Record, missing_below: int) -> None:
+    def _verify_chosen(self, slot: Slot, data: Record, missing_below: int) -> None:
         if slot + 1 < missing_below:
-            self._miss(slot + 1, missing_below)
+            self._mark_missing(slot + 1, missing_below)
         self._bytes_left -= len(data)
         try:
             check_slot(slot, data)
         except Damaged:
             self.damaged_chosen.append(slot)
 
-    def _look_for(self, cursor: Any, first: int, below: int) -> None:
-        """Whether these slots have a record each; their pieces are passed over."""
+    def _check_presence(self, cursor: Any, first: int, below: int) -> None:
+        """Mark the slots of ``first <= slot < below`` that have no record as corrupt, without reading values."""
         self.damaged_chosen.extend(Slot(slot) for slot in range(first, below) if not cursor.set_key(slot_key(slot)))
 
-    def _miss(self, first: int, below: int) -> None:
+    def _mark_missing(self, first: int, below: int) -> None:
         self.damaged_chosen.extend(Slot(number) for number in range(first, below))
 
 
 def read_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> list[AcceptedSlot]:
-    """The records of ``first..last`` up to a gap, a damaged one or ``bytes_max``, but never stopping before the first.
+    """Return the records of ``first..last``, stopping at a gap, a corrupt record or ``bytes_max``.
 
-    Raises ``Damaged`` if the first one is.
+    The first record may exceed ``bytes_max``. Raises ``Damaged`` if it is corrupt.
     """
     found: list[AcceptedSlot] = []
     expected = first
@@ -138,7 +136,7 @@ def read_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> list[Acc
 
 
 def damaged_slots(cursor: Any, first: Slot, last: Slot) -> list[Slot]:
-    """Which of the chosen slots ``first..last`` are damaged or missing."""
+    """Return the chosen slots in ``first..last`` that are corrupt or missing."""
     damaged: list[Slot] = []
     expected = first
     for slot, data in slots_from(cursor, first):
@@ -155,29 +153,29 @@ def damaged_slots(cursor: Any, first: Slot, last: Slot) -> list[Slot]:
 
 
 def _is_damaged(cursor: Any, slot: Slot) -> bool:
-    """Thousands may be missing, and the record behind them large: that one is not put together for each."""
+    """Return whether a slot is missing or corrupt. Tests the key first, to avoid reading the next record for a gap."""
     return not cursor.set_key(slot_key(slot)) or bool(damaged_slots(cursor, slot, slot))
 
 
-# --- slots out of pieces ---
+# --- joining chunks into records ---
 
 
 def slots_from(cursor: Any, first: int) -> Iterator[tuple[Slot, Record]]:
-    """Every slot from ``first`` on with its record, ascending."""
-    for slot, pieces in _pieces(cursor, cursor.set_range(slot_key(first)), cursor.next):
-        yield slot, pieces[0] if len(pieces) == 1 else b"".join(pieces)
+    """Yield each slot from ``first`` on with its stored bytes, in ascending order."""
+    for slot, chunks in _chunks(cursor, cursor.set_range(slot_key(first)), cursor.next):
+        yield slot, chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
 def slots_backwards(cursor: Any) -> Iterator[tuple[Slot, Record]]:
-    """Every slot with its record, from the highest one down."""
-    for slot, pieces in _pieces(cursor, cursor.last(), cursor.prev):
-        yield slot, pieces[0] if len(pieces) == 1 else b"".join(reversed(pieces))
+    """Yield each slot with its stored bytes, in descending order."""
+    for slot, chunks in _chunks(cursor, cursor.last(), cursor.prev):
+        yield slot, chunks[0] if len(chunks) == 1 else b"".join(reversed(chunks))
 
 
-def _pieces(cursor: Any, is_there: bool, step: Callable[[], bool]) -> Iterator[tuple[Slot, list[memoryview]]]:
-    """Every slot with its pieces, in the order in which the steps come to them."""
+def _chunks(cursor: Any, is_there: bool, step: Callable[[], bool]) -> Iterator[tuple[Slot, list[memoryview]]]:
+    """Yield each slot with the list of its chunks, in the direction in which ``step`` moves the cursor."""
     while is_there:
-        slot, pieces = slot_of_key(cursor.key()), [cursor.value()]
+        slot, chunks = slot_of_key(cursor.key()), [cursor.value()]
         while (is_there := step()) and slot_of_key(cursor.key()) == slot:
-            pieces.append(cursor.value())
-        yield slot, pieces
+            chunks.append(cursor.value())
+        yield slot, chunks

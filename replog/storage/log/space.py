@@ -1,12 +1,11 @@
-"""Space for the log: how large its map is, how much of the disk it has taken, and when it is nearly full.
+"""Manage the log's disk space and memory map, and detect a nearly full disk.
 
-LMDB wants to know the size of its map beforehand, and finds out that a disk is full in the middle of a commit, when it
-is too late to say no. So space is made *before* a transaction begins: the map grows in steps, and the file's blocks are
-allocated ahead of use. What can't be allocated is refused while nothing has been tried, which makes it safe to try
-again later; a failed commit never is.
+LMDB has a fixed map size, and notices a full disk only in the middle of a commit, which is fatal. So the map is
+enlarged and disk blocks are preallocated before each transaction. If that fails, nothing has been written and the write
+can safely be retried.
 
-Two thresholds. ``is_nearly_full`` is the early one: new commands are refused while promises, acceptances already under
-way and compaction go on in the space that is left. Only when that is used up too does a write raise ``StorageFull``.
+There are two thresholds. Once ``is_nearly_full`` is true, the node refuses new commands, while promises, in-flight
+accepts and compaction use the remaining space. Only when that is exhausted does a write raise ``StorageFull``.
 """
 
 from __future__ import annotations
@@ -23,38 +22,37 @@ from attrs.validators import ge, instance_of, optional
 
 from replog.errors import AddressSpaceFull, StorageError, StorageFull
 from replog.paxos.option_validation import kinds_checked
-from replog.storage.files.preallocation import DISK_FULL, are_blocks_given, take_blocks
-from replog.storage.lmdb.environment import begin_reading, enlarge_map, is_looked_at, whole_pages
+from replog.storage.files.preallocation import DISK_FULL, allocate_blocks, can_allocate
+from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, whole_pages
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024
-"""Pages that any transaction rewrites on the way to its records, several times over."""
+"""A generous allowance for the branch and metadata pages that every transaction rewrites."""
 _ALLOCATION_BYTES: Final = MIB // 4
 
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class LogLimits:
-    """How large the log may become, and how early it says so.
+    """Size limits and storage options of the log.
 
-    Raises
-    ------
-    ValueError: a limit is too small to work with.
+    Raises:
+        ValueError: A limit is too small.
     """
 
     map_step_bytes: int = attrs.field(default=64 * MIB, validator=ge(MIB))
-    """The map grows by this much at a time (or a quarter of itself, if that is more)."""
+    """The log's memory map grows by this much at a time, or by a quarter of its size if that is more."""
     reserve_bytes: int = attrs.field(default=64 * MIB, validator=ge(0))
-    """With less space than this the log is nearly full; it has space again at five quarters of it."""
+    """With less free space than this, the node refuses new commands until 1.25 times as much is free."""
     bytes_max: int | None = attrs.field(default=None, validator=optional(ge(4 * MIB)))
-    """Quota of the log's file; None: the disk is the limit. The journal comes on top."""
+    """The size limit of the log file, excluding the journal. If None, only the disk limits it."""
     recover_bytes_max: int = attrs.field(default=256 * MIB, validator=ge(0))
-    """How many bytes of chosen records are verified when the log is opened, newest first; a scrub does the rest."""
+    """How many bytes of the newest committed records are verified at startup. A background scrub checks the rest."""
     journal: bool = attrs.field(default=True, validator=instance_of(bool))
-    """Whether writes are made durable in a journal of 8 MiB first, by one flush of the disk instead of two."""
+    """Whether writes go to an 8 MiB write-ahead journal first, which needs one fsync per commit instead of two."""
 
 
 class LogSpace:
-    """Belongs to one store; ``prepare`` to its writer's thread, ``is_nearly_full`` to any."""
+    """Space accounting for one log. Only the writing thread may call ``prepare``; any may call ``is_nearly_full``."""
 
     def __init__(
         self, env: lmdb.Environment, slots: Any, data_path: Path, limits: LogLimits, map_lock: threading.Lock
@@ -73,32 +71,32 @@ class LogSpace:
         self._reserved_bytes = 0
         self._is_nearly_full = False
         self._is_refused = False
-        """By the system, when blocks were asked for last. Then the room that it tells is not for this process."""
+        """Whether the last allocation failed. If so, a quota may apply and the reported free space is unreliable."""
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file, allocated ahead of use."""
+        """The size of the log file, including preallocated space."""
         return self._file_bytes
 
     def prepare(self, need_bytes: int, *, is_essential: bool) -> None:
-        """Make space for a transaction of at most ``need_bytes``; no transaction may be open in this process.
+        """Ensure space for a transaction of at most ``need_bytes``. No transaction may be open in this process.
 
-        ``is_essential``: a promise or a compaction, which may use the last space there is; it is refused only while
-        somebody looks at the log and holds that back.
+        Args:
+            is_essential: The transaction is a promise or a compaction, which may use the last free space. It is refused
+                only while a reader pins the free pages.
 
-        Raises
-        ------
-        OSError: the disk failed while blocks were taken.
-        StorageFull: there is no space; nothing was written, so the same write may be tried again later.
+        Raises:
+            OSError: The disk failed during preallocation.
+            StorageFull: There is no space. Nothing was written, so the write may be retried.
         """
         need_bytes += PATH_BYTES
-        if not self._take(need_bytes) and (not is_essential or self._is_held_back(need_bytes)):
+        if not self._take(need_bytes) and (not is_essential or self._is_blocked_by_reader(need_bytes)):
             raise self._full(need_bytes)
 
     def reserve(self, need_bytes: int) -> bool:
-        """Keep space for ``need_bytes`` of a transaction that comes later, until ``release``; False if there is none.
+        """Reserve ``need_bytes`` for a later transaction, until ``release``. Return False if there is no space.
 
-        No transaction may be open in this process. Raises ``OSError`` if the disk failed while blocks were taken.
+        No transaction may be open in this process. Raises ``OSError`` if the disk fails during preallocation.
         """
         if not self._reserved_bytes:
             need_bytes += PATH_BYTES
@@ -108,16 +106,16 @@ class LogSpace:
         return True
 
     def release(self) -> None:
-        """What was reserved is used."""
+        """Clear all reservations, after the transaction that used them."""
         self._reserved_bytes = 0
 
     def _take(self, need_bytes: int) -> bool:
-        """Take ``need_bytes`` from what is allocated and unused, allocating more first; False: there is no space."""
+        """Deduct ``need_bytes`` from the preallocated space, allocating more if needed. Return False if that fails."""
         if need_bytes <= self._spare_bytes:
             self._spare_bytes -= need_bytes
             return True
         used_bytes = self._refresh()
-        with contextlib.suppress(AddressSpaceFull):  # free pages may do; if not, LMDB says so before it writes
+        with contextlib.suppress(AddressSpaceFull):  # free pages may suffice; if not, LMDB fails before writing
             self.grow_map(used_bytes + self._reserved_bytes + need_bytes)
         missing_bytes = need_bytes - self._spare_bytes
         if missing_bytes > 0 and not self._allocate(missing_bytes):
@@ -128,11 +126,11 @@ class LogSpace:
     def _full(self, need_bytes: int) -> StorageFull:
         return StorageFull(
             f"{self._data_path}: no space for {need_bytes} bytes more ({self._limit_text()}); "
-            "nothing was written. Make space there."
+            "nothing was written. Free some space."
         )
 
     def grow_map(self, wanted_bytes: int) -> None:
-        """Make the map at least this large, in steps. Raises ``AddressSpaceFull``: the process has no room for it."""
+        """Enlarge the memory map in whole steps to at least ``wanted_bytes``. Raises ``AddressSpaceFull``."""
         if wanted_bytes <= self._map_bytes:
             return
         step = max(self._limits.map_step_bytes, self._map_bytes // 4)
@@ -143,18 +141,18 @@ class LogSpace:
         self._map_bytes = map_bytes
 
     def grow_map_again(self) -> None:
-        """The estimate was too low (LMDB said the map is full, and wrote nothing): one more step."""
+        """Enlarge the memory map by one step, after LMDB reported it full because the estimate was too low."""
         self._spare_bytes = 0
         self.grow_map(self._map_bytes + 1)
 
     def is_nearly_full(self) -> bool:
-        """Whether new commands should be refused; cheap enough to ask every second."""
+        """Return whether space is so low that new commands should be refused. Cheap enough to call every second."""
         left_bytes, reserve = self.left_bytes(), self._reserve_bytes
         self._is_nearly_full = left_bytes < (reserve * 5 // 4 if self._is_nearly_full else reserve)
         return self._is_nearly_full
 
     def is_short(self) -> bool:
-        """Whether what is kept for others alone should go: in time, before new commands are refused."""
+        """Return whether less than twice the reserve is left, so that retained slots should be compacted early."""
         return self.left_bytes() < 2 * self._reserve_bytes
 
     @property
@@ -163,48 +161,48 @@ class LogSpace:
         return self._limits.reserve_bytes if quota is None else min(self._limits.reserve_bytes, quota // 4)
 
     def left_bytes(self) -> int:
-        """What can still be written: unallocated disk or quota, allocated and unused, and half of the free pages."""
+        """Return the writable space: free disk or quota, plus preallocated space, plus half of the free pages."""
         outside = self._disk_bytes()
         if self._limits.bytes_max is not None:
             outside = min(outside, max(0, self._limits.bytes_max - self._file_bytes))
         wanted = max(_ALLOCATION_BYTES, self._reserve_bytes)
         if self._is_refused and outside >= wanted:
-            is_there_more = are_blocks_given(self._data_path.parent, self._file_bytes, wanted)
+            is_there_more = can_allocate(self._data_path.parent, self._file_bytes, wanted)
             outside = outside if is_there_more else 0
         last_bytes = self._last_page_bytes()
         ahead = max(0, self._file_bytes - last_bytes)
         return outside + ahead + (last_bytes - self._live_bytes()) // 2
 
     def used_and_free_bytes(self) -> tuple[int, int]:
-        """Pages in use, and pages that transactions may use again; from any thread."""
+        """Return the bytes in live pages and in reusable pages. Safe to call from any thread."""
         live_bytes = self._live_bytes()
         return live_bytes, self._last_page_bytes() - live_bytes
 
     def free_bytes(self) -> int:
-        """Pages that transactions may use again; 0 if it can't be read."""
+        """Return the bytes in reusable pages, or 0 if LMDB cannot be read."""
         try:
             return self.used_and_free_bytes()[1]
         except (lmdb.Error, StorageError):
             return 0
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the descriptor of the log file."""
         os.close(self._descriptor)
 
     def _last_page_bytes(self) -> int:
         return (int(self._env.info()["last_pgno"]) + 1) * self._page_size
 
     def _live_bytes(self) -> int:
-        """Pages in use, but for those of the list of free pages."""
+        """Return the bytes in live pages, excluding the pages of the free list itself."""
         with self._map_lock, begin_reading(self._env) as transaction:
             stats = (transaction.stat(self._slots), self._env.stat())
         pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
         return (int(pages) + 2) * self._page_size
 
     def _refresh(self) -> int:
-        """Learn how much of the allocated file is in use; returns that.
+        """Recompute the unused preallocated space, and return the number of bytes in use.
 
-        LMDB may have gone beyond what was estimated: zeros ahead of use must begin where the file really ends.
+        LMDB may have grown the file beyond the estimate, and zero-filling must start at the file's real end.
         """
         used_bytes = self._last_page_bytes()
         if used_bytes > self._file_bytes:
@@ -213,12 +211,12 @@ class LogSpace:
         return used_bytes
 
     def _allocate(self, missing_bytes: int) -> bool:
-        """Take blocks for ``missing_bytes`` and more ahead of use; False if there are none."""
+        """Preallocate at least ``missing_bytes``. Return False if the disk or the quota has no space."""
         self._is_refused = False
         for wanted in (max(_ALLOCATION_BYTES, whole_pages(missing_bytes)), whole_pages(missing_bytes)):
             if self._limits.bytes_max is not None and self._file_bytes + wanted > self._limits.bytes_max:
                 continue
-            if take_blocks(self._descriptor, self._file_bytes, wanted, is_written=True):
+            if allocate_blocks(self._descriptor, self._file_bytes, wanted, is_written=True):
                 self._file_bytes += wanted
                 self._spare_bytes += wanted
                 self._is_refused = False
@@ -227,24 +225,24 @@ class LogSpace:
         return False
 
     def _has_free_pages(self, need_bytes: int) -> bool:
-        """Whether pages that compaction freed will do; twice the need, since those freed last must rest."""
-        if self._is_held_back(2 * need_bytes):
+        """Return whether reusable pages cover twice ``need_bytes``. LMDB cannot reuse recently freed pages yet."""
+        if self._is_blocked_by_reader(2 * need_bytes):
             return False
         ahead_bytes = self._spare_bytes + self._reserved_bytes
         return self._last_page_bytes() - self._live_bytes() + ahead_bytes >= 2 * need_bytes
 
-    def _is_held_back(self, need_bytes: int) -> bool:
-        """Whether somebody looks at the log, who keeps LMDB from using free pages again, and the disk has no others.
+    def _is_blocked_by_reader(self, need_bytes: int) -> bool:
+        """Return whether the disk is full while a reader stops LMDB from reusing free pages.
 
-        It would find out in the middle of a commit. ``bytes_max`` is no such end: the file goes beyond it meanwhile.
+        A commit would then fail midway. ``bytes_max`` does not count as full here: the file may exceed it meanwhile.
         """
         if not self._is_refused and self._disk_bytes() >= need_bytes:
             return False
-        with self._map_lock:  # nobody reads in this process
-            return is_looked_at(self._env)
+        with self._map_lock:  # excludes this process's own readers
+            return has_open_readers(self._env)
 
     def _disk_bytes(self) -> int:
-        """What the disk has, as the system tells it."""
+        """Return the free disk space that ``statvfs`` reports."""
         disk = os.statvfs(self._data_path)
         return disk.f_bavail * disk.f_frsize
 

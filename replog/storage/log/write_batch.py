@@ -1,4 +1,4 @@
-"""What one transaction of the log writes, and in which calls of LMDB: few, since each lets go of the interpreter."""
+"""Merge log writes and apply them in one LMDB transaction, with few LMDB calls because each releases the GIL."""
 
 from __future__ import annotations
 
@@ -29,19 +29,18 @@ from .records import (
 _DROP_BYTES: Final = 4 * 2**20
 
 
-class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What one transaction does to the records of a log.
+class LogTransaction(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The changes that one LMDB transaction makes to the log.
 
-    Parameters
-    ----------
-    position: where the log stands after it, but for what is dropped and the transaction's own number.
-    slots: those that are written, ascending.
-    pairs: keys and bytes of their pieces.
-    append_above: the highest slot that ever had a record.
-    promised: to be stored, or None.
-    membership: to be stored, or None.
-    drop_through: slots up to here are deleted, from the lowest one on,
-    drop_slots_max: so many of them at most, and about 4 MiB.
+    Attributes:
+        position: The resulting position, except for the transaction number and the effect of deleted slots.
+        slots: The slots to write, ascending.
+        pairs: The keys and bytes of their chunks.
+        append_above: The highest slot that ever had a record.
+        promised: The promise record to store, or None.
+        membership: The membership to store, or None.
+        drop_through: Delete slots up to this one, lowest first.
+        drop_slots_max: The most slots to delete. Deletion also stops after about 4 MiB.
     """
 
     position: Position
@@ -53,8 +52,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     drop_through: Slot = BEFORE_LOG
     drop_slots_max: int = 0
 
-    def apply(self, transaction: lmdb.Transaction, tree: Any) -> Reached:
-        """Do all of it in ``transaction``, the slots in ``tree``."""
+    def apply(self, transaction: lmdb.Transaction, tree: Any) -> TransactionResult:
+        """Apply these changes in ``transaction``. ``tree`` is the sub-database of slots."""
         if self.pairs:
             self._put_slots(transaction.cursor(tree))
         compacted_through, is_left = self.position.compacted_through, None
@@ -76,12 +75,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             before.journal,
         )
         transaction.put(POSITION_KEY, encode_position(position))
-        return Reached(position, is_left)
+        return TransactionResult(position, is_left)
 
     def _put_slots(self, cursor: Any) -> None:
-        """Slots above all others are appended, which fills their pages; others are put where they belong.
+        """Store the slots, using LMDB's append mode for new ones so that pages are filled completely.
 
-        What stood there goes first: it may have had more pieces.
+        An overwritten slot is deleted first, because its old record may have had more chunks.
         """
         new_from = bisect_left(self.pairs, (slot_key(self.append_above + 1),))
         replacing, appended = self.pairs[:new_from], self.pairs[new_from:]
@@ -93,7 +92,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             cursor.putmulti(appended, append=True)
 
     def _drop_slots(self, cursor: Any) -> tuple[Slot, bool]:
-        """Delete a bounded number of slots from the lowest one on; returns the floor, and whether there are more."""
+        """Delete a bounded number of the lowest slots. Return the new compaction point and whether more remain."""
         cursor.first()
         dropped_bytes = 0
         for _count in range(self.drop_slots_max):
@@ -108,15 +107,15 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return self.drop_through, False
 
 
-class Reached(msgspec.Struct, frozen=True, gc=False):
-    """Where a transaction has brought the log; whether slots below the floor are left (None: it did not look)."""
+class TransactionResult(msgspec.Struct, frozen=True, gc=False):
+    """The log's position after a transaction, and whether slots remain to be deleted (None if not checked)."""
 
     position: Position
     is_left_below_floor: bool | None
 
 
 def _delete_slot(cursor: Any, slot: Slot) -> int:
-    """Delete every piece of a slot; the cursor then stands on the next one. Returns their bytes."""
+    """Delete all chunks of a slot and return their total size. The cursor ends up on the next slot."""
     size = 0
     is_there = cursor.set_range(slot_key(slot))
     while is_there and slot_of_key(cursor.key()) == slot:
@@ -126,12 +125,11 @@ def _delete_slot(cursor: Any, slot: Slot) -> int:
     return size
 
 
-class Joined(msgspec.Struct, frozen=True, gc=False):
-    """Several writes as one: the newest of everything in them.
+class MergedWrites(msgspec.Struct, frozen=True, gc=False):
+    """Several log writes merged into one, with the latest value of each field.
 
-    Parameters
-    ----------
-    records: the last one of every slot, ascending.
+    Attributes:
+        records: The last record of each slot, in slot order.
     """
 
     records: list[AcceptedSlot]
@@ -140,8 +138,8 @@ class Joined(msgspec.Struct, frozen=True, gc=False):
     membership: Membership | None
 
 
-def join_writes(writes: list[LogWrite], *, floor: Slot) -> Joined:
-    """What ``writes``, in order, come to; records at or below ``floor`` are left out."""
+def join_writes(writes: list[LogWrite], *, floor: Slot) -> MergedWrites:
+    """Merge ``writes`` in order, omitting records at or below the compaction point ``floor``."""
     promise: Ballot | None = None
     membership: Membership | None = None
     chosen_through = BEFORE_LOG
@@ -152,11 +150,11 @@ def join_writes(writes: list[LogWrite], *, floor: Slot) -> Joined:
             chosen_through = write.chosen_through
         if write.membership is not None and (membership is None or write.membership.version > membership.version):
             membership = write.membership
-    return Joined(_newest_above(floor, writes), promise, chosen_through, membership)
+    return MergedWrites(_newest_above(floor, writes), promise, chosen_through, membership)
 
 
 def _newest_above(floor: Slot, writes: list[LogWrite]) -> list[AcceptedSlot]:
-    """The last record of every slot above ``floor``, in slot order; mostly they come that way."""
+    """Return the last record of each slot above ``floor``, in slot order. Already ordered input is the fast path."""
     records = [record for write in writes for record in write.slots]
     if len(records) == 1 and records[0].slot > floor:
         return records

@@ -1,18 +1,14 @@
-"""The log's one writer: what waits becomes one group, then one callback says how far it is durable.
+"""The thread that writes the log and reports which writes are durable.
 
-A write takes as long as the disk takes, so it happens on a thread of its own that lives as long as the store. While one
-group is under way everything submitted gathers and becomes the next: the slower the disk, the larger the groups (group
-commit), without any delay made on purpose. What comes next is decided in ``writer_turns``; here is the thread that does
-it, and the waiting. Checkpoints are that thread's too: a log that hangs behind its journal shows as a stall.
+While one group is being written, new writes queue up and form the next group (group commit). A slower disk thus gives
+larger groups, without any artificial delay. ``group_commit`` decides what to do next; this module provides the thread
+and the waiting. The thread also runs checkpoints, so a hanging checkpoint shows up as a stalled log.
 
-It knows nothing of the protocol and decides nothing: order in is order out (P1 holds because the caller sends only what
-``on_durable`` allows). After a failure it says so once and writes nothing more; an fsync is never tried twice. A full
-disk is no failure: nothing was written, the group waits until there is space, and the replica sees a disk that is slow.
+Writes complete in submission order. P1 holds because the caller sends a message only after ``on_durable`` covers its
+write. A failure is reported once and stops all writing; an fsync is never retried. A full disk is not a failure: the
+group waits for space, which looks like a slow disk to the replica.
 
-A write on the caller's thread that hangs leaves the caller no way to say so; the writer's own thread, which has nothing
-else to do then, notices that its turn does not come.
-
-Never: begin a transaction after a failure.
+If a write on the caller's thread hangs, the caller cannot report that. The idle log thread detects it instead.
 """
 
 from __future__ import annotations
@@ -43,19 +39,18 @@ __all__ = ["LogWriter", "WriterStatistics"]
 
 
 class LogWriter:
-    """Owns the writing side of one log store.
+    """Performs all writes to one log store, normally on a thread of its own.
 
-    Parameters
-    ----------
-    on_durable: called on the writer's thread with a ticket: its write and all before it are durable. One call a group.
-    on_failure: called once, on the writer's thread; what was not reported durable is of unknown outcome, and the
-        process must end.
-    on_compacted: called on the writer's thread with the new ``compacted_through``.
-    on_stalled: called on the writer's thread, once, with the seconds that a write on the caller's has taken at least.
-    stall_s: how long that one may take; it is noticed within twice the time.
-    compaction_slots_max: slots dropped in one transaction.
-    retained_slots, retained_bytes: what is kept of the slots that may go, see ``LmdbLogStore.compaction_target``.
-    space_retry_s: how long a group that found the disk full waits before it is tried again.
+    Args:
+        on_durable: Called on the log thread once per group, with the last ticket. That write and all earlier ones are
+            durable.
+        on_failure: Called once on the log thread. Unreported writes have an unknown outcome, and the process must exit.
+        on_compacted: Called on the log thread with the new ``compacted_through``.
+        on_stalled: Called once on the log thread with ``stall_s``, if a write on the caller's thread takes longer.
+        stall_s: The time limit for such a write. A stall is detected within twice this time.
+        compaction_slots_max: The most slots to delete in one transaction.
+        retained_slots, retained_bytes: How much of the compactable log to keep (``LmdbLogStore.compaction_target``).
+        space_retry_s: How long to wait before retrying a write that found the disk full.
     """
 
     def __init__(
@@ -73,7 +68,7 @@ class LogWriter:
         space_retry_s: float = SPACE_RETRY_S,
     ) -> None:
         self._store = store
-        self._turns = GroupCommit(
+        self._group_commit = GroupCommit(
             store,
             on_durable=on_durable,
             on_compacted=on_compacted,
@@ -87,8 +82,8 @@ class LogWriter:
         self._stall_s = min(stall_s, threading.TIMEOUT_MAX)
         self._space_retry_s = space_retry_s
         self._thread = threading.Thread(target=self._run, name="replog-log", daemon=True)
-        self._in_turn = threading.Lock()
-        """Held by whoever is inside a call of the store that writes: one at a time, whichever thread it is on."""
+        self._write_lock = threading.Lock()
+        """The lock that any thread holds while it writes to the store."""
         self._closing = threading.Event()
         self._has_failed = False
 
@@ -99,66 +94,68 @@ class LogWriter:
         self._thread.start()
 
     def submit(self, ticket: int, write: LogWrite) -> None:
-        """Make ``write`` durable after all submitted before it; tickets ascend. Never blocks."""
-        self._turns.submit(Submitted(ticket, write))
+        """Queue ``write`` to become durable after all earlier writes. Tickets must ascend. Never blocks."""
+        self._group_commit.submit(Submitted(ticket, write))
 
     def write_here(self, write: LogWrite, *, is_fast_below_s: float) -> bool:
-        """Make ``write`` durable on the caller's thread, if the writer is idle and the disk has been fast lately.
+        """Make ``write`` durable on the caller's thread, if the log thread is idle and recent commits were fast.
 
-        Two hand-overs between threads cost half as much as a fast disk's commit. False: nothing was written, submit it.
+        This saves two thread switches, which cost half as much as a commit on a fast disk. Returns False if nothing was
+        written; the caller must then use ``submit``.
 
-        Raises ``StorageError`` if the commit failed; the process must end.
+        Raises:
+            StorageError: The commit failed, and the process must exit.
         """
-        turns = self._turns
-        if not turns.may_write_here(is_fast_below_s):
+        group_commit = self._group_commit
+        if not group_commit.may_write_here(is_fast_below_s):
             return False
-        if not self._in_turn.acquire(blocking=False):
+        if not self._write_lock.acquire(blocking=False):
             return False  # a checkpoint is under way
         try:
-            return turns.write_here(write)
+            return group_commit.write_here(write)
         finally:
-            self._in_turn.release()
+            self._write_lock.release()
 
     def request_compaction(self, through: Slot) -> None:
-        """Slots up to ``through`` may go; those not retained go step by step, when writes leave time for it."""
-        self._turns.request_compaction(through)
+        """Allow compaction up to ``through``. Slots that are not retained are deleted in steps between writes."""
+        self._group_commit.request_compaction(through)
 
     def request_floor(self, through: Slot, membership: Membership, on_installed: Callable[[], None]) -> None:
-        """``LogStore.install_floor`` in its turn between writes; then ``on_installed`` on the writer's thread.
+        """Queue a call of ``LogStore.install_floor``, after which ``on_installed`` is called on the log thread.
 
-        No compaction that goes as far is reported before it.
+        No compaction that reaches ``through`` is reported before that callback.
         """
-        self._turns.submit(Floor(through, membership, on_installed))
+        self._group_commit.submit(Floor(through, membership, on_installed))
 
     def request_abstention(self, reason: str) -> None:
         """Queue a call of ``LogStore.abstain`` behind the submitted writes."""
-        self._turns.submit(Abstention(reason))
+        self._group_commit.submit(Abstention(reason))
 
     def abandon(self) -> None:
-        """Finish only the transaction that is under way; what waits is dropped, and what comes later."""
+        """Stop after the transaction in flight, dropping all queued and future writes."""
         self._has_failed = True
         self._closing.set()
 
     def close(self) -> None:
-        """Finish what was submitted, bring all of it to the log, and stop.
+        """Complete the queued writes, checkpoint, and stop the thread.
 
-        A group that waits for space is given up: it was never written.
+        A group that is waiting for disk space is dropped; none of it was written.
         """
         self._closing.set()
         if self._thread.ident is None:  # it was never started
             self._guarded(self._store.finish)
         elif self._thread.is_alive():
-            self._turns.submit(Last())
+            self._group_commit.submit(Last())
             self._thread.join()
 
     @property
     def is_waiting_for_space(self) -> bool:
         """Whether a group waits because the disk is full."""
-        return self._turns.is_waiting_for_space
+        return self._group_commit.is_waiting_for_space
 
     def statistics(self) -> WriterStatistics:
-        """Counts so far; from any thread."""
-        return self._turns.statistics()
+        """Return the current counters. Safe to call from any thread."""
+        return self._group_commit.statistics()
 
     # --- on the writer's thread ---
 
@@ -166,7 +163,7 @@ class LogWriter:
         self._guarded(self._loop)
 
     def _guarded(self, work: Callable[[], object]) -> None:
-        """Whatever goes wrong here ends the process: half a node must not go on."""
+        """Run ``work`` and pass any exception to ``on_failure``, because a node must not run without its log."""
         if self._has_failed:
             return
         try:
@@ -178,37 +175,40 @@ class LogWriter:
     def _loop(self) -> None:
         is_last = False
         while not is_last:
-            job = self._turns.next_job(min(self._turns.checkpoint_in_s, self._stall_s))
-            self._wait_for_turn()
+            job = self._group_commit.next_job(min(self._group_commit.checkpoint_in_s, self._stall_s))
+            self._acquire_write_lock()
             try:
                 is_last = self._has_failed or self._step(job)
             finally:
-                self._in_turn.release()
+                self._write_lock.release()
         if not self._has_failed:
             self._store.finish()
 
-    def _wait_for_turn(self) -> None:
-        """Until the caller's thread writes nothing."""
-        if not self._in_turn.acquire(timeout=self._stall_s):
+    def _acquire_write_lock(self) -> None:
+        """Acquire the write lock, and report a stall if the caller's thread holds it for more than ``stall_s``."""
+        if not self._write_lock.acquire(timeout=self._stall_s):
             self._on_stalled(self._stall_s)
-            self._in_turn.acquire()
+            self._write_lock.acquire()
 
     def _step(self, job: Job | None) -> bool:
-        """Do ``job`` and everything that may go with it, then what is due; True if it was the last one."""
-        turns = self._turns
-        work = turns.begin(job) if job is not None else None
+        """Perform ``job`` with its group, then any due checkpoint or compaction. Return True to stop the thread."""
+        group_commit = self._group_commit
+        work = group_commit.begin(job) if job is not None else None
         if isinstance(work, Group | Floor | Abstention):
             if not self._write(work):
                 return True
         elif work is not None:
-            turns.perform(work)
-        while not self._has_failed and (due := turns.after()) is not None:
-            turns.perform(due)
+            group_commit.perform(work)
+        while not self._has_failed and (due := group_commit.after()) is not None:
+            group_commit.perform(due)
         return isinstance(work, Last)
 
     def _write(self, work: Group | Floor | Abstention) -> bool:
-        """False: the writer was closed while this waited for space; nothing after it may be written either."""
-        while not self._turns.perform(work):
-            if self._has_failed or not (self._turns.make_space() or not self._closing.wait(self._space_retry_s)):
+        """Perform a write, retrying while the disk is full. Return False if the writer was closed while waiting.
+
+        No later job may be written after that.
+        """
+        while not self._group_commit.perform(work):
+            if self._has_failed or not (self._group_commit.make_space() or not self._closing.wait(self._space_retry_s)):
                 return False
         return True

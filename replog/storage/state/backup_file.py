@@ -1,8 +1,7 @@
-"""A backup: a page that says what it is (``storage.files.header``), and behind it a snapshot of the state (``snapshot``).
+"""The backup file format: a header page (``storage.files.header``), then a snapshot stream (``snapshot_stream``).
 
-The page has the stream's checksum; where that fails, the frames of the stream say where.
-
-Never: overwrite a backup by half of one.
+The header holds the stream's SHA-256. If that does not match, the digests of the stream's frames locate the corruption.
+A backup is written under a temporary name, so an incomplete one never replaces a complete one.
 """
 
 from __future__ import annotations
@@ -33,24 +32,26 @@ _VERSION: Final = 1
 _READ_BYTES: Final = 4 * 2**20
 
 Progress = Callable[[int, int], None]
-"""How many bytes are done, and of how many."""
+"""A progress callback, called with the bytes done and the total bytes."""
 
 
 class BackupFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a backup is.
+    """The metadata in the header of a backup file.
 
-    Parameters
-    ----------
-    cluster_id, snapshot, digest: in hex; ``digest`` is the state's running one at ``slot``.
-    slot: the last one that the state has applied.
-    log_time_ms, made_at_ms: log time there, and the clock of whoever made the backup; milliseconds since 1970.
-    node: from whom it comes.
-    is_compared: whether a quorum was seen to have the same digest.
-    members: the voters, and where each is reached.
-    release: of the program that made it.
-    terms: what the log was run under (``apply.compatibility``).
-    stream_version, stream_bytes, sha256: of what follows the page.
-    genesis: with which batch the cluster began, in hex; empty where a release before began it.
+    Attributes:
+        cluster_id: The cluster id, in hex.
+        slot: The last slot applied to the state.
+        log_time_ms: The log time at that slot, in milliseconds since 1970.
+        digest: The state's running digest at that slot, in hex.
+        made_at_ms: The wall-clock time of the backup, in milliseconds since 1970.
+        node: The node that supplied the state.
+        is_compared: Whether a quorum was confirmed to have the same digest.
+        members: The voters and their addresses.
+        release: The replog release that made the backup.
+        terms: The cluster's compatibility parameters (``apply.compatibility``).
+        snapshot: The snapshot's name, in hex.
+        stream_bytes, sha256, stream_version: The size, checksum and format version of the snapshot stream.
+        genesis: Identifies the cluster's first batch, in hex. Empty if an older release created the cluster.
     """
 
     cluster_id: str
@@ -71,50 +72,48 @@ class BackupFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupWriter:
-    """Writes a backup beside its place, and puts it there when it is whole.
+    """Writes a backup to a temporary file, and renames it when it is complete.
 
-    Parameters
-    ----------
-    partial: what it is called until then, in the folder where it will be; what an interrupted one left is written over.
+    Args:
+        partial: The temporary path, in the destination directory. A file left by an interrupted backup is replaced.
 
-    Raises
-    ------
-    Refused: another process writes one there.
-    OSError: it can't be written.
+    Raises:
+        Refused: Another process is writing to the same path.
+        OSError: The file cannot be written.
     """
 
     def __init__(self, partial: Path) -> None:
         self._partial = partial
         try:
-            self._descriptor = _opened_alone(partial)
+            self._descriptor = _create_locked(partial)
         except (BlockingIOError, FileExistsError):
-            raise Refused(f"another process is writing a backup to {partial}; wait for it, or name another.") from None
+            raise Refused(f"another process is writing a backup to {partial}; wait, or use another path.") from None
         self._is_finished = False
         self.begin()
 
     def begin(self) -> None:
-        """The stream comes from its beginning."""
+        """Discard everything written so far, and restart the stream."""
         os.ftruncate(self._descriptor, 0)
         self.stream_bytes = 0
         self._sum = hashlib.sha256()
 
     def add(self, data: bytes) -> None:
-        """The next bytes of the stream."""
+        """Append the next bytes of the snapshot stream."""
         write_at(self._descriptor, self._partial, data, PAGE_BYTES + self.stream_bytes)
         self._sum.update(data)
         self.stream_bytes += len(data)
 
     @property
     def sha256(self) -> str:
-        """Of the stream."""
+        """The SHA-256 of the stream so far, in hex."""
         return self._sum.hexdigest()
 
     def records(self) -> dict[bytes, bytes]:
-        """The Applier's own records, as they stand in the stream."""
+        """Return the applier's records (sessions and metadata) from the stream."""
         return dict(_records(lambda position, size: os.pread(self._descriptor, size, PAGE_BYTES + position)))
 
     def finish(self, facts: BackupFacts, path: Path) -> None:
-        """The stream is whole, and this is what it is: durable as ``path`` when this returns."""
+        """Write the header, fsync the file, and durably rename it to ``path``."""
         write_at(self._descriptor, self._partial, encode_page(_KIND, _VERSION, facts), 0)
         os.fsync(self._descriptor)
         self._partial.rename(path)
@@ -122,16 +121,16 @@ class BackupWriter:
         sync_folder(path.parent)
 
     def close(self) -> None:
-        """What is not finished is gone."""
+        """Close the file, and delete it if the backup was not finished."""
         if not self._is_finished:
             self._partial.unlink(missing_ok=True)
         os.close(self._descriptor)
 
 
-def _opened_alone(partial: Path) -> int:
-    """A new file, locked, in the place of what an interrupted backup left.
+def _create_locked(partial: Path) -> int:
+    """Create and lock the temporary file, replacing one that an interrupted backup left.
 
-    Raises ``BlockingIOError`` and ``FileExistsError`` if another process has begun one there.
+    Raises ``BlockingIOError`` or ``FileExistsError`` if another process is writing to the same path.
     """
     with suppress(FileNotFoundError):
         left = os.open(partial, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -144,7 +143,7 @@ def _opened_alone(partial: Path) -> int:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if not partial.exists() or not os.path.samestat(os.fstat(descriptor), partial.stat()):
-            raise FileExistsError(partial)  # another one took it for a left one before it was locked
+            raise FileExistsError(partial)  # another process removed it as a leftover before it was locked
     except BaseException:
         os.close(descriptor)
         raise
@@ -152,7 +151,7 @@ def _opened_alone(partial: Path) -> int:
 
 
 def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
-    """Rows of the second tree; frames of the first one are passed over unread."""
+    """Yield the applier's records from a snapshot stream, skipping the frames of state machine data."""
     position = 0
     previous = b""
     while header := read(position, HEADER.size + 8):
@@ -170,13 +169,12 @@ def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
 
 
 class BackupFile:
-    """A backup that is there, open as long as the block lasts.
+    """A backup file that is open for reading until the ``with`` block ends.
 
-    Raises
-    ------
-    Refused: it is none, or one of another release's form.
-    Damaged: its first page is.
-    OSError: it can't be read.
+    Raises:
+        Refused: The file is not a backup, or has an unsupported format.
+        Damaged: The header is corrupt.
+        OSError: The file cannot be read.
     """
 
     def __init__(self, path: Path) -> None:
@@ -198,25 +196,25 @@ class BackupFile:
         facts, _ = read_page(self._descriptor, self.path, _KIND, _VERSION, BackupFacts)
         if facts.stream_version != STREAM_VERSION:
             raise Refused(
-                f"{self.path} holds a state of form {facts.stream_version}, and this release reads {STREAM_VERSION}; "
+                f"{self.path} has snapshot format {facts.stream_version}, and this release reads {STREAM_VERSION}; "
                 f"use release {facts.release} to restore it, then replace its nodes one by one."
             )
         return facts
 
     @property
     def is_complete(self) -> bool:
-        """Whether it is as long as it says."""
+        """Whether the file has the length that its header specifies."""
         return os.fstat(self._descriptor).st_size == PAGE_BYTES + self.facts.stream_bytes
 
     def _read(self, position: int, size: int) -> bytes:
         return os.pread(self._descriptor, size, PAGE_BYTES + position)
 
     def records(self) -> dict[bytes, bytes]:
-        """The Applier's own records, as they stand in the stream."""
+        """Return the applier's records (sessions and metadata) from the backup."""
         return dict(_records(self._read))
 
     def check(self, progress: Progress = lambda _done, _all: None) -> None:
-        """Read every byte. Raises ``Damaged`` naming the place of the first one that is not as it was written."""
+        """Verify the checksum of the whole backup. Raises ``Damaged`` with the offset of the first corrupt frame."""
         facts = self.facts
         found = hashlib.sha256()
         position = 0
@@ -226,10 +224,10 @@ class BackupFile:
             progress(position, facts.stream_bytes)
         if position == facts.stream_bytes and found.hexdigest() == facts.sha256:
             return
-        raise Damaged(f"{self.path} is damaged {self._damaged_place(position)}; {_OTHER}.")
+        raise Damaged(f"{self.path} is corrupt {self._damaged_place(position)}; {_CORRUPT_ADVICE}.")
 
     def _damaged_place(self, size: int) -> str:
-        """Where, by the frame that is not the one that was written there."""
+        """Describe where the backup is corrupt, by finding the first invalid frame."""
         position, previous, body = 0, bytes.fromhex(self.facts.snapshot), None
         while position < size:
             try:
@@ -246,23 +244,22 @@ class BackupFile:
         )
 
     def _frame(self, position: int, previous: bytes) -> tuple[Body, int, bytes]:
-        """Raises ``Damaged``."""
+        """Read the frame at ``position``, and return its body, size and digest. Raises ``Damaged``."""
         buffer = bytearray(self._read(position, HEADER.size + 2 * FRAME_BYTES))
         frame = decode_frame(buffer, 0, previous)
         if frame is None and len(buffer) >= HEADER.size:
             buffer += self._read(position + len(buffer), HEADER.unpack_from(buffer)[0])
             frame = decode_frame(buffer, 0, previous)
         if frame is None:
-            raise Damaged("the file ends there, in the middle")
+            raise Damaged("the file ends in the middle of a frame")
         return frame
 
     def load(self, store: StateStore, progress: Progress = lambda _done, _all: None) -> None:
-        """Put the state into ``store``, in the place of what it has.
+        """Replace the contents of ``store`` with the state in the backup.
 
-        Raises
-        ------
-        Damaged: the backup is; the message names the place.
-        StorageFull, StorageError: it can't be written.
+        Raises:
+            Damaged: The backup is corrupt. The message gives the offset.
+            StorageFull, StorageError: The store cannot be written.
         """
         facts = self.facts
         name = bytes.fromhex(facts.snapshot)
@@ -279,4 +276,4 @@ class BackupFile:
         store.finish_install(facts.slot)
 
 
-_OTHER: Final = "take another backup (`replog backup verify` says which are whole)"
+_CORRUPT_ADVICE: Final = "take another backup (`replog backup verify` shows which are intact)"

@@ -1,15 +1,15 @@
-"""The state's LMDB environment: how it is made, checked, read, written, and exchanged for another one.
+"""Create, check, read, write and replace the state's LMDB environment.
 
 ```
 state/
-  data.mdb     the state; there is one if and only if it is whole
-  lock.mdb     LMDB's table of readers; belongs to one data.mdb, and goes with it
-  incoming/    an environment that is being received; becomes data.mdb by one rename
-  fresh/       an empty environment that is being made; becomes data.mdb by one rename
+  data.mdb     the state; the file exists only when it is complete
+  lock.mdb     LMDB's reader table; removed whenever data.mdb is replaced
+  incoming/    a snapshot being received; becomes data.mdb by one rename
+  fresh/       an empty environment being created; becomes data.mdb by one rename
 ```
 
-It owns which thread may do what: reads are short transactions of the owner's thread, writes belong to one other thread
-at a time, and ``_lock`` keeps both away from the moments in which the map moves. It knows nothing of overlays.
+The owner's thread reads in short transactions, and one other thread at a time writes. ``_lock`` excludes readers while
+the memory map is resized or replaced. Unflushed changes are handled by ``lmdb_store``, not here.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from crc32c import crc32c
 from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.files.atomic import sync_folder
-from replog.storage.files.preallocation import lacking_room
+from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import (
     begin_reading,
     finish_commit,
@@ -52,28 +52,27 @@ FRESH_FOLDER: Final = "fresh"
 POSITION_KEY: Final = b"position"
 FORMAT: Final = 3
 _FIRST_RELEASE_STATE_FORMAT: Final = 2
-"""Has the same rows and pages, and other records of the Applier. ``storage.datadir.migration`` converts them."""
+"""The first release's state format. Only the applier's records differ; ``datadir.migration`` converts them."""
 
 _ROWS_BYTES: Final = 256 * 1024
-"""Rows that are read together end with the one that makes them so large."""
+"""A range read stops after the row that brings its total size to this limit."""
 _READ_ROWS_MAX: Final = 4_096
-"""Keys of each tree whose rows are remembered as they were read, there or not; small ones alone."""
+"""The number of keys per tree in the read cache, which holds small values and misses."""
 _READ_VALUE_BYTES_MAX: Final = 1_024
 SCRUB_ROWS: Final = 1024
-"""Rows verified at a time: a few milliseconds of the worker's thread."""
+"""The number of rows that one scrub step verifies, which takes a few milliseconds."""
 SCRUB_BYTES: Final = 2**20
 
 _CHECKSUM = struct.Struct("<I")
 
 
-class Position(msgspec.Struct, array_like=True, frozen=True):
-    """Where the state stands; part of every transaction.
+class StatePosition(msgspec.Struct, array_like=True, frozen=True):
+    """The state's position record, which every LMDB transaction writes.
 
-    Parameters
-    ----------
-    store: 16 random bytes, made with the environment.
-    transaction: number of the transaction that wrote it, so that an old tree is not taken for the newest.
-    installed_through: where the state stood when it was received from another node; BEFORE_LOG if it never was.
+    Attributes:
+        store: 16 random bytes, generated with the environment.
+        transaction: The number of the transaction that wrote the record, to tell an old tree from the newest.
+        installed_through: The slot of the last installed snapshot; ``BEFORE_LOG`` if none was installed.
     """
 
     format: int
@@ -83,31 +82,31 @@ class Position(msgspec.Struct, array_like=True, frozen=True):
     installed_through: Slot = BEFORE_LOG
 
 
-_position_decoder = msgspec.msgpack.Decoder(Position)
+_position_decoder = msgspec.msgpack.Decoder(StatePosition)
 
 
 def encode_checked(record: msgspec.Struct) -> bytes:
-    """A small record behind its checksum."""
+    """Encode a small record as msgpack, prefixed with its checksum."""
     data = msgspec.msgpack.encode(record)
     return _CHECKSUM.pack(crc32c(data)) + data
 
 
 def checked_bytes(stored: bytes, name: str) -> bytes:
-    """What ``encode_checked`` encoded. Raises ``Damaged``."""
+    """Verify the checksum that ``encode_checked`` added, and return the msgpack bytes. Raises ``Damaged``."""
     data = stored[_CHECKSUM.size :]
     if len(stored) < _CHECKSUM.size or _CHECKSUM.unpack_from(stored)[0] != crc32c(data):
         raise Damaged(f"its {name} record fails its checksum")
     return data
 
 
-def decode_position(stored: bytes | None, *, allow_first_release: bool = False) -> Position:
-    """Raises ``Damaged`` or ``UnknownFormat``."""
+def decode_position(stored: bytes | None, *, allow_first_release: bool = False) -> StatePosition:
+    """Verify and decode the state's position record. Raises ``Damaged`` or ``UnknownFormat``."""
     if stored is None:
         raise Damaged("it has no position record")
     try:
         position = _position_decoder.decode(checked_bytes(stored, "position"))
     except msgspec.DecodeError as error:
-        raise Damaged(f"its position record is no such record: {error}") from error
+        raise Damaged(f"its position record can't be decoded: {error}") from error
     if position.format == _FIRST_RELEASE_STATE_FORMAT:
         if not allow_first_release:
             raise UnknownFormat(
@@ -129,9 +128,9 @@ STATE_LAYOUT: Final = Layout(
 
 
 class StateEnvironment(StateFile):
-    """One open environment with its two trees.
+    """The open LMDB environment of a state, with one tree for state machine data and one for the applier's records.
 
-    ``get`` and ``rows`` belong to the owner's thread; ``transact`` and ``replace`` to one other thread at a time.
+    The owner's thread calls ``get`` and ``rows``. One other thread at a time calls ``transact`` and ``replace``.
     """
 
     def __init__(self, path: Path, step_bytes: int, *, is_migrating: bool = False) -> None:
@@ -145,10 +144,10 @@ class StateEnvironment(StateFile):
 
     @classmethod
     def create(cls, path: Path, step_bytes: int) -> StateEnvironment:
-        """An environment standing before the log, in the empty folder ``path``."""
+        """Create an empty state, with no slot applied, in the empty directory ``path``."""
         with make_environment(path, step_bytes) as env:
             store = secrets.token_bytes(16)
-            for _root_page in range(2):  # so that both of them name a tree of ours
+            for _root_page in range(2):  # commit twice, so that both root pages point to a position record
                 with env.begin(write=True) as transaction:
                     for name in TREE_NAMES:
                         env.open_db(name, txn=transaction)
@@ -157,12 +156,12 @@ class StateEnvironment(StateFile):
 
     def _open(self) -> None:
         """Check the file and open it. Raises ``Damaged`` or ``StorageError``, naming the file and the next step."""
-        self.forget_read()
+        self.clear_read_cache()
         try:
             size = check_roots_of(self.data_path)
             self._env = open_environment(self.path, (size // self._step_bytes + 2) * self._step_bytes)
         except (lmdb.Error, OSError) as error:
-            lack = lacking_room(f"{self.data_path} can't be opened", error)
+            lack = exhaustion_error(f"{self.data_path} can't be opened", error)
             raise lack or StorageError(f"{self.data_path} can't be opened: {error}. {rebuild(self.path)}.") from error
         except Damaged as error:
             raise self.damaged(error) from error
@@ -175,7 +174,7 @@ class StateEnvironment(StateFile):
             self._space = StateSpace(self._env, self.trees, self.data_path, self._step_bytes, self._lock)
         except (lmdb.Error, OSError, Damaged) as error:
             self._env.close()
-            raise lacking_room(f"{self.data_path} can't be opened", error) or self.damaged(error) from error
+            raise exhaustion_error(f"{self.data_path} can't be opened", error) or self.damaged(error) from error
         except Lacking:
             self._env.close()
             raise
@@ -183,7 +182,7 @@ class StateEnvironment(StateFile):
             self._env.close()
             raise self.unknown(error) from error
 
-    def _read_position(self) -> Position:
+    def _read_position(self) -> StatePosition:
         with begin_reading(self._env) as transaction:
             position = decode_position(transaction.get(POSITION_KEY), allow_first_release=self._is_migrating)
             if position.transaction != transaction.id():
@@ -195,7 +194,7 @@ class StateEnvironment(StateFile):
     # --- reading, on the owner's thread ---
 
     def get(self, tree: int, key: bytes) -> bytes | None:
-        """The stored value of ``key``, or None; remembered until ``forget_read``."""
+        """Return the stored value of ``key``, or None. The result may be cached until ``clear_read_cache``."""
         read = self._read[tree]
         if key in read:
             return read[key]
@@ -204,8 +203,8 @@ class StateEnvironment(StateFile):
             read[key] = value
         return value
 
-    def forget_read(self) -> None:
-        """What was read may have changed: a commit has ended, and nothing lies over its rows any more."""
+    def clear_read_cache(self) -> None:
+        """Clear the read cache. Call this when a flush has ended and its buffered changes no longer mask the file."""
         self._read: tuple[dict[bytes, bytes | None], ...] = tuple({} for _ in TREE_NAMES)
 
     def _get(self, tree: int, key: bytes) -> bytes | None:
@@ -213,7 +212,7 @@ class StateEnvironment(StateFile):
             with self._lock, self._env.begin(self.trees[tree]) as transaction:
                 stored: bytes | None = transaction.get(key)
         except lmdb.BadValsizeError:
-            return None  # the empty key, which nobody can have put
+            return None  # the empty key, which cannot be stored
         except lmdb.ReadersFullError:
             with self._lock, begin_reading(self._env, self.trees[tree]) as transaction:
                 stored = transaction.get(key)
@@ -228,10 +227,10 @@ class StateEnvironment(StateFile):
     def rows(
         self, tree: int, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Container[bytes]
     ) -> tuple[list[Row], bytes | None]:
-        """The first rows of the range, in the order asked for, and up to which key (None: its end) they are complete.
+        """Return the first rows of a range, and the key through which they are complete (None for the whole range).
 
-        There are at most ``count``, and fewer where they are large. Those that are ``covered`` are there without their
-        value, which is not read.
+        Returns at most ``count`` rows, or fewer if they are large. Keys in ``covered`` are returned with an empty
+        value.
         """
         try:
             with self._lock, begin_reading(self._env, self.trees[tree]) as transaction:
@@ -245,7 +244,7 @@ class StateEnvironment(StateFile):
         return rows, rows[-1][0] if is_more else None
 
     def record(self, key: bytes) -> bytes | None:
-        """One of the environment's own records."""
+        """Return a metadata record from the main tree, or None."""
         with self._lock, begin_reading(self._env) as transaction:
             value: bytes | None = transaction.get(key)
             return value
@@ -253,17 +252,21 @@ class StateEnvironment(StateFile):
     # --- scrub, on the writing thread ---
 
     def scrub(self, tree: int, start: bytes) -> tuple[bytes | None, list[bytes]]:
-        """Check the pages on the way to the rows of ``tree`` from the key ``start`` on, and a bounded number of them.
+        """Verify a bounded number of rows of ``tree`` from the key ``start`` on, and the pages that lead to them.
 
-        It reads the file past LMDB, which would follow a damaged page wherever it leads.
+        The reads bypass LMDB, which would follow corrupt page numbers.
 
-        Returns where to go on (None: that was all of the tree), and the keys of damaged rows.
-        Raises ``Damaged`` over damage in the structure, and ``StorageError``.
+        Returns:
+            The key to continue at (None at the end of the tree), and the keys of the corrupt rows.
+
+        Raises:
+            Damaged: The file is structurally corrupt.
+            StorageError: The file cannot be read.
         """
         damaged: list[bytes] = []
         size = 0
         try:
-            # The transaction keeps every page that it can see as it is; the root pages change by this thread only.
+            # The transaction pins all pages that it can see, and only this thread changes the root pages.
             with self._writing, begin_reading(self._env):
                 rows = records_from(
                     self._space.read,
@@ -288,34 +291,33 @@ class StateEnvironment(StateFile):
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file, part of it allocated ahead of use."""
+        """The size of the state file, including preallocated space."""
         return self._space.file_bytes
 
     @property
     def free_bytes(self) -> int:
-        """Pages that transactions may use again; 0 if it can't be read."""
+        """The bytes in reusable pages, or 0 if LMDB cannot be read."""
         try:
             return self._space.free_bytes()
         except (lmdb.Error, StorageError):
             return 0
 
     def leaf_bytes_at_most(self, change_count: int) -> int:
-        """An upper bound for the leaves that this many changes touch: one each, but never more than there are."""
+        """Return an upper bound for the size of the existing pages that ``change_count`` changes rewrite."""
         with self._lock, begin_reading(self._env) as transaction:
             stats = [transaction.stat(tree) for tree in self.trees]
         leaves = sum(stat["leaf_pages"] + stat["branch_pages"] for stat in stats)
         return min(change_count, int(leaves) + 1) * int(stats[0]["psize"])
 
     def transact(self, need_bytes: int, work: Callable[[lmdb.Transaction], None]) -> None:
-        """Run ``work`` in one synchronous transaction; it may be run again if the map had to grow for it.
+        """Run ``work`` in one write transaction, and commit with fsync. ``work`` runs again if the map had to grow.
 
-        Raises
-        ------
-        StorageFull, AddressSpaceFull: there is no space; nothing was written, and the same may be tried again.
-        Exception: anything else leaves the outcome unknown.
+        Raises:
+            StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
+            Exception: After any other error, the outcome is unknown.
         """
         with self._writing:
-            self._env.reader_check()  # what a process that was killed had pinned is free again
+            self._env.reader_check()  # release the pages pinned by dead processes
             self._space.prepare(need_bytes, is_map_held=bool(self._snapshots))
             while True:
                 try:
@@ -328,7 +330,7 @@ class StateEnvironment(StateFile):
     # --- snapshots ---
 
     def begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]:
-        """A read transaction that lasts until ``end_snapshot``; the map stays where it is as long as there is one."""
+        """Begin a read transaction for a snapshot. The memory map cannot be resized until ``end_snapshot``."""
         with self._writing:
             if not self._snapshots:
                 self._space.reserve(max(ahead_bytes, self._space.file_bytes))
@@ -337,15 +339,15 @@ class StateEnvironment(StateFile):
         return transaction
 
     def end_snapshot(self, snapshot: object) -> None:
-        """Let the map move again; the transaction has ended."""
+        """Unregister a snapshot whose transaction has ended, so that the memory map can be resized again."""
         self._snapshots.discard(snapshot)
 
-    # --- exchange ---
+    # --- replacing the file ---
 
     def replace(self, data_path: Path, before_reading: Callable[[], None]) -> None:
-        """Put the closed environment ``data_path`` in this one's place; a crash leaves one or the other.
+        """Atomically replace this environment's file with the closed LMDB file ``data_path``, and reopen it.
 
-        ``before_reading`` is called while nobody can read, between the old state and the new one.
+        ``before_reading`` is called between the old and the new state, while readers are locked out.
         """
         with self._writing:
             old_space = self._space
@@ -355,7 +357,7 @@ class StateEnvironment(StateFile):
                 sync_folder(self.path)
                 before_reading()
                 self._open()
-            old_space.close()  # frees the old file's blocks, which takes a while, when reads go on
+            old_space.close()  # frees the old file's blocks, which is slow, so readers are not locked out
 
     def close(self) -> None:
         """Release the file; reading or writing is an error afterwards."""
@@ -366,9 +368,9 @@ class StateEnvironment(StateFile):
 
 def put_position(
     transaction: lmdb.Transaction, store: bytes, applied_through: Slot, installed_through: Slot = BEFORE_LOG
-) -> Position:
-    """Make ``applied_through`` part of ``transaction``."""
-    position = Position(FORMAT, store, applied_through, transaction.id(), installed_through)
+) -> StatePosition:
+    """Write the position record with ``applied_through`` in ``transaction``, and return it."""
+    position = StatePosition(FORMAT, store, applied_through, transaction.id(), installed_through)
     transaction.put(POSITION_KEY, encode_checked(position))
     return position
 
@@ -383,9 +385,9 @@ def _first_rows(
     *,
     is_reverse: bool,
 ) -> tuple[list[Row], bool, bytes | None]:
-    """The rows of ``StateEnvironment.rows``, whether there may be more, and the key of a damaged one, which ends them.
+    """Read rows for ``StateEnvironment.rows``. Also return whether more may follow, and the first corrupt key.
 
-    No value beyond the range is read: those there may be large.
+    Values outside the range are never read, because they may be large.
     """
     rows: list[Row] = []
     if is_reverse:
@@ -412,11 +414,10 @@ def _first_rows(
 
 
 def check_roots_of(data_path: Path) -> int:
-    """Check both root pages and that the file reaches to its last page: LMDB would kill the process (SIGBUS).
+    """Check the state file's root pages and length, and return its size. A truncated file would cause SIGBUS.
 
-    A flush that was written but for its root page is finished, see ``disk.roots.UnfinishedCommit``.
-
-    Returns the file's size. Raises ``Damaged``, ``StorageError`` or ``OSError``.
+    Also completes a flush that lacks only its root page (``UnfinishedCommit``). Raises ``Damaged``, ``StorageError`` or
+    ``OSError``.
     """
     with data_path.open("rb", buffering=0) as file:
         descriptor = file.fileno()
@@ -428,6 +429,6 @@ def check_roots_of(data_path: Path) -> int:
 
 
 def remove_folder(path: Path) -> None:
-    """Remove what an interrupted transfer or creation left behind, if there is anything."""
+    """Remove a directory and its contents, if it exists."""
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(path)

@@ -1,9 +1,7 @@
-"""The state's store as a protocol: LMDB serves it in production, memory in the simulator and in tests.
+"""The protocols of a state store. Production uses LMDB; the simulator and tests use memory.
 
-It is synchronous; who waits for it, and how, is the node's matter. One set of contract tests runs against every
+All methods are synchronous, and the node decides which thread calls them. One set of contract tests runs against every
 implementation (``tests/unit/storage``).
-
-Never: know LMDB.
 """
 
 from __future__ import annotations
@@ -17,72 +15,73 @@ from replog.paxos.ballot import Slot
 from .write_buffer import NO_CHANGES, Changes, Window
 
 BARE_KEY: Final = b"bare"
-"""Of a record that is there if a node keeps no state: what rows there are mean nothing."""
+"""The key of the record that marks a witness's state, which has no valid state machine data."""
 MEMBERSHIP_KEY: Final = b"membership"
-"""Of the record that says who belongs where the state stands; there is none before the first change."""
+"""The key of the record that holds the membership at the applied slot. Absent before the first change."""
 GENESIS_KEY: Final = b"genesis"
-"""Of the record that says with which batch the cluster began (``paxos.values.genesis_of``); older states have none."""
+"""The key of the record that identifies the cluster's first batch (``genesis_of``). Absent in older states."""
 FIRST_RELEASE_KEY: Final = b"first release"
-"""Of the record that holds a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (``apply.first_release``)."""
+"""The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release``)."""
 REPLAYING: Final = b"replaying"
 SWITCHED: Final = b"switched"
 
 
 class StateSnapshot(Protocol):
-    """A consistent snapshot of a state store, readable in chunks while the store goes on."""
+    """A consistent snapshot of a state store, which can be read in chunks while the store keeps changing."""
 
     name: bytes
-    """Names the snapshot: 16 random bytes."""
+    """A 16-byte id of the snapshot."""
     applied_through: Slot
 
     def read(self, position: int, bytes_max: int) -> tuple[bytes, bool]:
-        """The bytes from ``position`` on, and whether they are the last.
+        """Return up to ``bytes_max`` bytes from ``position`` on, and whether they end the snapshot.
 
-        None, though there are more: it is far to ``position``, and this was a part of the way. Asked again it goes on.
+        A long seek is done in steps, so a call may return no bytes before the end. Repeat the call to continue.
         """
 
     def close(self) -> None:
-        """Let go of the snapshot; from any thread, and once more is no harm."""
+        """Release the snapshot. Idempotent, and safe to call from any thread."""
 
 
 class StateStore(Protocol):
-    """The state machine's ordered data and, in a second map, the Applier's own records.
+    """An ordered key-value store for the state machine's data, with a second map for the applier's records.
 
-    ``write`` changes memory; ``flush`` makes everything up to a moment durable in one transaction, so
-    data, sessions and ``applied_through`` can't disagree. After a crash the store stands exactly at a past flush.
+    ``write`` changes only memory. ``flush`` makes the changes durable in one transaction, so data, sessions and
+    ``applied_through`` always agree. After a crash, the store is exactly as of an earlier flush.
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of ``key``, or None. Raises ``Damaged`` and ``StorageError``."""
+        """Return the value of ``key``, or None. Raises ``Damaged`` or ``StorageError``."""
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """Put these keys, or delete those whose value is None. A key has 1 to 511 bytes.
+        """Store the given keys, deleting those whose value is None. A key must have 1 to 511 bytes.
 
-        Ask the store for it each time: it may be another function after a scan.
+        Do not cache this bound method: the store may replace it after a scan.
         """
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with ``start <= key < stop`` (None: to the end), ascending, or descending with ``is_reverse``.
+        """Iterate over the pairs with ``start <= key < stop``, descending if ``is_reverse``. None means no upper bound.
 
-        What is put or deleted while the iterator is open may or may not be seen.
+        The iterator may or may not see changes that are made while it is open.
         """
 
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """The first pairs of such a scan, about ``count``, and up to which key (None: its end) they are complete.
+        """Return about ``count`` pairs from the start of a scan, and the key through which they are complete.
 
-        Any value will do for a key that is ``covered``: the caller has a newer one.
+        That key is None if the pairs cover the whole range. Keys in ``covered`` may have any value, because the caller
+        has a newer one.
         """
 
     def get_record(self, key: bytes) -> bytes | None:
-        """The Applier's own records: sessions, applied_through, digest, log time."""
+        """Return one of the applier's records (a session, ``applied_through``, the digest or log time), or None."""
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """None deletes."""
+        """Store one of the applier's records, or delete it if ``value`` is None."""
 
     def scan_records(self, prefix: bytes) -> Iterable[tuple[bytes, bytes]]:
-        """The Applier's own records whose keys begin with ``prefix``, ascending."""
+        """Iterate over the applier's records whose keys start with ``prefix``, in ascending order."""
 
     @property
     def durable_through(self) -> Slot:
@@ -90,82 +89,83 @@ class StateStore(Protocol):
 
     @property
     def unflushed_keys(self) -> int:
-        """Changed keys that no flush has set aside yet; they are held in memory."""
+        """The number of changed keys in memory that are not yet part of a flush."""
 
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
-        """Set aside everything changed so far as the generation to flush. False if one is still under way.
+        """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress.
 
-        ``late``: more records of the Applier's, which may be gone through by ``flush`` only, in its thread: what is
-        long to make holds up nobody then. They can be read when that is done.
+        ``late`` holds more of the applier's records. The store may defer iterating it to the flushing thread, so that
+        slow encoding does not block the caller. Those records are readable once the flush is done.
         """
 
     def flush(self) -> None:
-        """Make the generation set aside durable (callable from another thread, beside reads and changes).
+        """Make the frozen changes durable. May run on another thread, concurrently with reads and writes.
 
-        Raises
-        ------
-        StorageFull, AddressSpaceFull: there is no space; nothing was written, and ``flush`` may be called again.
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
 
     def end_flush(self) -> None:
-        """Let go of the flushed generation, on the owner's thread."""
+        """Release the in-memory copy of the flushed changes. Call this on the owner's thread."""
 
     def scrub(self, start: bytes) -> tuple[bytes, list[Damaged]]:
-        """Verify a bounded number of rows of the last flush, where the one before it ended (empty: from the start).
+        """Verify a bounded number of flushed rows, starting at the cursor ``start`` (empty for the beginning).
 
-        Returns where the next one begins (empty: that was all of it) and the errors that reading what is damaged would
-        raise. Callable from the thread that flushes.
+        Returns the next cursor (empty at the end) and an error for each corruption found. Call this on the flushing
+        thread.
         """
 
     def open_snapshot(self) -> StateSnapshot:
-        """A snapshot of the last completed flush. Raises ``StorageError``."""
+        """Open a snapshot of the last completed flush. Raises ``StorageError``."""
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """The name and all bytes of a snapshot that stands there with these records of the Applier and no other row."""
+        """Return the name and bytes of a snapshot that has only the given applier records, for a witness."""
 
     @property
     def installed_through(self) -> Slot:
-        """Where this state stood when it was received; BEFORE_LOG if it never was.
+        """The slot of the last installed snapshot; ``BEFORE_LOG`` if none was installed.
 
-        It becomes durable with the state itself, and no flush changes it: what is above it was applied here.
+        It is stored with the snapshot, and no flush changes it. All later slots were applied on this node.
         """
 
     def begin_install(self, name: bytes) -> None:
-        """Start receiving a snapshot into a fresh place, dropping a half-received other one.
+        """Start receiving the snapshot ``name``, discarding any other partly received snapshot.
 
-        Raises ``StorageFull`` and ``StorageError``, as ``flush`` does.
+        Raises ``StorageFull`` or ``StorageError``, as ``flush`` does.
         """
 
     def received_bytes(self, name: bytes) -> int:
-        """How much of the snapshot ``name`` is already durably here, so that a transfer resumes."""
+        """Return how many bytes of the snapshot ``name`` are durably received, so that a transfer can resume."""
 
     def install_chunk(self, position: int, data: bytes) -> None:
-        """Keep the bytes from ``position`` on: what is here already is passed over, what leaves a gap is not kept.
+        """Store a snapshot chunk. Bytes already received are skipped, and a chunk that would leave a gap is ignored.
 
-        Raises ``StorageFull`` if there is no space: the same chunk may be given again later.
+        Raises ``StorageFull`` if there is no space; the same chunk may be passed again later.
         """
 
     def prepare_install(self, applied_through: Slot) -> None:
-        """The slow part of ``finish_install``, beside reads: check the received snapshot and make it durable.
+        """Verify and fsync the received snapshot. This slow part of ``finish_install`` may run concurrently with reads.
 
-        Raises ``Damaged`` if it is not whole, or not of that slot.
+        Raises ``Damaged`` if the snapshot is incomplete or is not at the slot ``applied_through``.
         """
 
     def finish_install(self, applied_through: Slot) -> None:
-        """Check, sync and swap the received snapshot in, atomically; on the owner's thread.
+        """Verify and fsync the received snapshot, then atomically make it the state. Call this on the owner's thread.
 
-        Raises what ``prepare_install`` raises.
+        Raises the same errors as ``prepare_install``.
         """
 
     @property
     def file_bytes(self) -> int:
-        """Size of the state on its disk, part of it allocated ahead of use."""
+        """The size of the state on disk, including preallocated space."""
 
     @property
     def free_bytes(self) -> int:
-        """Of that, what was used and will be used again: the file never shrinks. Reads a few pages; 0 if it can't,
-        since only people ask."""
+        """The bytes in the state file that are free for reuse; the file never shrinks.
+
+        Reads a few pages. The value is only for monitoring, so it is 0 if the read fails.
+        """
 
     def close(self) -> None:
-        """Release files. What was not flushed is gone."""
+        """Close the store's files. Unflushed changes are lost."""

@@ -1,18 +1,14 @@
-"""The durable state in LMDB: what is applied goes to memory at once and to the file with the next flush.
+"""The state store in LMDB. Changes are buffered in memory and become durable with the next flush.
 
-It protects one rule: after any crash the state machine's data, the Applier's records and ``applied_through`` stand
-together at one past flush (P7), because a flush is one synchronous transaction. It decides neither when to flush nor
-what a key means.
+A flush is one LMDB transaction with fsync. So after any crash, the state machine's data, the applier's records and
+``applied_through`` all reflect the same flush (P7). The caller decides when to flush.
 
-Two generations of changes lie over the file. ``begin_flush`` sets the newer one aside, ``flush`` writes it from another
-thread, ``end_flush`` lets go of it; reads look through both and then into the file, so they never wait for the disk,
-and a key that changes a thousand times between flushes is written once.
+Changes are buffered in two generations. ``begin_flush`` freezes the current generation, ``flush`` writes it on another
+thread, and ``end_flush`` releases it. Reads consult both generations and then the file, so they never wait for a flush.
+A key that changes many times between flushes is written once.
 
-After one failed flush nothing is written any more: its outcome is unknown, and the kernel has dropped the pages it
-could not write, so a second attempt would succeed and prove nothing. A full disk is found before anything is written,
-and may be tried again.
-
-What a flush writes: the rows that changed, in key order, and how much space that takes at most.
+After a failed flush the store refuses all writes (``storage.files.fail_stop``). A full disk is detected before anything
+is written, so that flush may be retried.
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ from replog.paxos.ballot import Slot
 from replog.process.resources import lacking
 from replog.storage.files.atomic import sync_folder
 from replog.storage.files.fail_stop import Failure
-from replog.storage.files.preallocation import lacking_room
+from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, put_in_place
 from replog.storage.lmdb.page_cache import settle
 
@@ -42,17 +38,16 @@ from .snapshot_stream import LmdbStateSnapshot, bare_stream
 from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, lay_over, scan_by_windows
 
 _SORT_RUN: Final = 4096
-"""Keys sorted, and put, at a time: sorting holds the interpreter, and the event loop must not wait for it."""
+"""The number of keys sorted and stored at a time. Sorting holds the GIL, which would block the event loop."""
 _ROW_OVERHEAD_BYTES: Final = 16 + SUM_BYTES
 
 
 def write_changes(environment: StateEnvironment, changes: tuple[Changes, Changes], applied_through: Slot) -> None:
-    """Make the changes of data and of records, and that they are those up to ``applied_through``, durable together.
+    """Durably write the changed data, the changed records and ``applied_through`` in one transaction.
 
-    Raises
-    ------
-    StorageFull, AddressSpaceFull: there is no space; nothing was written, and the same may be tried again.
-    Exception: anything else leaves the outcome unknown.
+    Raises:
+        StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
+        Exception: After any other error, the outcome is unknown.
     """
 
     def write(transaction: lmdb.Transaction) -> None:
@@ -69,14 +64,14 @@ def write_changes(environment: StateEnvironment, changes: tuple[Changes, Changes
 
 
 def _need_bytes(environment: StateEnvironment, changes: tuple[Changes, Changes]) -> int:
-    """An upper bound: pages touched, and what is new at twice its size for pages half full and rounding."""
+    """Return an upper bound for a flush's disk space: the rewritten pages, plus twice the size of the new data."""
     new_bytes = sum(sum(map(len, pairs)) + sum(map(len, filter(None, pairs.values()))) for pairs in changes)
     count = sum(map(len, changes))
     return 2 * (new_bytes + count * _ROW_OVERHEAD_BYTES) + environment.leaf_bytes_at_most(count)
 
 
 def _runs(pairs: Changes) -> Iterator[tuple[list[Row], list[bytes]]]:
-    """Rows to put and keys to delete, in ascending runs of bounded length."""
+    """Yield the rows to store and the keys to delete, in sorted batches of bounded size."""
     keys = list(pairs)
     for first in range(0, len(keys), _SORT_RUN):
         run = sorted(keys[first : first + _SORT_RUN])
@@ -90,14 +85,17 @@ _SNAPSHOT_HEADROOM_BYTES: Final = 4 * 1024 * _MIB
 
 
 class LmdbStateStore:
-    """Satisfies ``contract.StateStore``; made by ``open``.
+    """The production ``StateStore``, backed by LMDB. Create it with ``open``.
 
-    Reads, changes, ``begin_flush`` and ``end_flush`` belong to the owner's thread. ``flush``, snapshots and installing
-    belong to one other thread at a time.
+    The owner's thread reads, writes, and calls ``begin_flush`` and ``end_flush``. One other thread at a time flushes
+    and handles snapshots.
     """
 
     write: Callable[[Mapping[bytes, bytes | None]], None]
-    """See ``contract.StateStore``; the dictionary's own ``update`` until a scan. A longer key would fail the flush."""
+    """Buffers changes (``StateStore.write``). For speed, this is the buffer's own ``dict.update`` until a scan.
+
+    Key lengths are not checked here; a key over 511 bytes would make the flush fail.
+    """
 
     def __init__(self, environment: StateEnvironment, step_bytes: int) -> None:
         self._environment = environment
@@ -111,38 +109,36 @@ class LmdbStateStore:
 
     @classmethod
     def open(cls, path: Path, *, map_step_bytes: int = 64 * _MIB) -> LmdbStateStore:
-        """Open the state in the folder ``path``, or make an empty one standing before the log.
+        """Open the state in the directory ``path``, creating an empty one if there is none.
 
-        An empty state is nothing lost: the log fills it from its first slot, or the other nodes do from a snapshot.
+        An empty state is safe: the node rebuilds it from its log or from a peer's snapshot.
 
-        Parameters
-        ----------
-        map_step_bytes: how much the map grows at a time.
+        Args:
+            map_step_bytes: How much the memory map grows at a time.
 
-        Raises
-        ------
-        Damaged: the file is truncated or damaged in its structure; the message names it and the next step.
-        StorageError: it can't be opened, read, made, or made durable.
+        Raises:
+            Damaged: The file is truncated or structurally corrupt. The message names it and the next step.
+            StorageError: The file cannot be opened, read, created or fsynced.
         """
         return cls(_open_environment(path, map_step_bytes), map_step_bytes)
 
     def _forget_changes(self) -> None:
-        """Begin two generations anew."""
+        """Discard all buffered changes."""
         self._data_flushing = Generation()
         self._begin_data()
         self._records, self._records_flushing = Generation(), Generation()
         self._flushing_through: Slot | None = None
 
     def _begin_data(self) -> None:
-        """What is written from here on is another generation's."""
+        """Start a new, empty buffer for changes to the state machine's data."""
         self._data = Generation()
         self.write = self._data.pairs.update
 
     # --- the state machine's map ---
 
     def get(self, key: bytes) -> bytes | None:
-        """See ``contract.StateStore``. Raises ``StorageError``, and ``Damaged`` if the row fails its checksum."""
-        return self._get(key)  # as deep for what is not flushed as for what is: the stack may end here
+        """Return the value of ``key``, or None. Raises ``StorageError``, or ``Damaged`` if its checksum fails."""
+        return self._get(key)  # same call depth for buffered and flushed keys, in case of a RecursionError
 
     def _get(self, key: bytes) -> bytes | None:
         pairs = self._data.pairs
@@ -154,38 +150,41 @@ class LmdbStateStore:
         return self._environment.get(DATA, key)
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool = False) -> Iterator[Row]:
-        """See ``contract.StateStore``. Reads window by window, so an iterator left open holds nothing."""
+        """Iterate over a key range. Rows are read in batches, so an open iterator holds no LMDB transaction."""
         return scan_by_windows(self.window, start, stop, is_reverse=is_reverse)
 
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """See ``contract.StateStore``."""
-        self.write = self._data.update  # before it finds what is empty: an error in there must hide no row
+        """Return the first rows of a key range, and the key through which they are complete."""
+        self.write = self._data.update  # switch before the scan records empty ranges, so that an error cannot hide rows
         return self._window(DATA, start, stop, count, is_reverse, covered)
 
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:
-        """See ``contract.StateStore``."""
+        """Return one of the applier's records, or None."""
         for pairs in (self._records.pairs, self._records_flushing.pairs):
             if key in pairs:
                 return pairs[key]
         return self._environment.get(RECORDS, key)
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """See ``contract.StateStore``."""
+        """Store one of the applier's records, or delete it if ``value`` is None."""
         self._records.write(key, value)
 
     def scan_records(self, prefix: bytes) -> Iterator[Row]:
-        """See ``contract.StateStore``."""
+        """Iterate over the applier's records whose keys start with ``prefix``."""
         rows = scan_by_windows(partial(self._window, RECORDS), prefix, None, is_reverse=False)
         return takewhile(lambda row: row[0].startswith(prefix), rows)
 
     def _window(
         self, tree: int, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """A flush may commit between its two looks; its generation still lies over the file then and says the same."""
+        """Read a batch of rows with the buffered changes applied.
+
+        A flush may commit in the meantime. That is harmless, because its changes stay buffered until ``end_flush``.
+        """
         generations = (self._data_flushing, self._data) if tree == DATA else (self._records_flushing, self._records)
         return lay_over(partial(self._environment.rows, tree), generations, start, stop, count, is_reverse, covered)
 
@@ -193,16 +192,16 @@ class LmdbStateStore:
 
     @property
     def durable_through(self) -> Slot:
-        """See ``contract.StateStore``."""
+        """The last applied slot that a completed flush includes."""
         return self._durable_through
 
     @property
     def unflushed_keys(self) -> int:
-        """See ``contract.StateStore``."""
+        """The number of changed keys that are not yet part of a flush."""
         return len(self._data.pairs) + len(self._records.pairs)
 
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
-        """See ``contract.StateStore``."""
+        """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress."""
         if self._flushing_through is not None:
             self._records.pairs.update(late)
             return False
@@ -215,12 +214,11 @@ class LmdbStateStore:
         return True
 
     def flush(self) -> None:
-        """See ``contract.StateStore``.
+        """Make the changes frozen by ``begin_flush`` durable, in one LMDB transaction with fsync.
 
-        Raises
-        ------
-        StorageFull, AddressSpaceFull: there is no space; nothing was written, and ``flush`` may be called again.
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         self._failure.refuse()
         through = self._flushing_through
@@ -236,16 +234,18 @@ class LmdbStateStore:
         self._is_flushed = True
 
     def end_flush(self) -> None:
-        """See ``contract.StateStore``."""
-        assert self._is_flushed or self._flushing_through is None, "a generation is let go before it is durable"
+        """Release the in-memory copy of the flushed changes."""
+        assert self._is_flushed or self._flushing_through is None, "end_flush() was called before flush() completed"
         self._data_flushing, self._records_flushing = Generation(), Generation()
         self._flushing_through = None
-        self._environment.forget_read()
+        self._environment.clear_read_cache()
 
     @contextmanager
     def _receiving(self) -> Iterator[None]:
-        """What LMDB or the disk raises inside is of unknown outcome: the store fails for ever. But for a lack, which
-        passes: what is received is not the state yet, and the same may be tried again."""
+        """Stop the store permanently if LMDB or the disk fails while a snapshot is received.
+
+        Resource exhaustion is not fatal: the live state is unaffected, so the operation may be retried.
+        """
         self._failure.refuse()
         try:
             yield
@@ -254,13 +254,13 @@ class LmdbStateStore:
             raise lack or self._fail(error) from error
 
     def _fail(self, error: BaseException) -> ReplogError:
-        """The first failure is the last thing this store writes."""
+        """Record a write failure, which blocks all further writes, and return the exception to raise."""
         return self._failure.of(self._environment.data_path, error)
 
     # --- scrub ---
 
     def scrub(self, start: bytes) -> tuple[bytes, list[Damaged]]:
-        """See ``contract.StateStore``: first all of the data, then the records. Raises ``StorageError``."""
+        """Verify a bounded number of rows: first the data, then the applier's records. Raises ``StorageError``."""
         tree, key = (start[0], start[1:]) if start else (DATA, b"")
         try:
             next_key, keys = self._environment.scrub(tree, key)
@@ -274,7 +274,7 @@ class LmdbStateStore:
     # --- snapshots ---
 
     def open_snapshot(self) -> LmdbStateSnapshot:
-        """See ``contract.StateStore``. It holds pages of the file until it is closed, so it must not stay open long.
+        """Open a snapshot of the last flush. Close it soon: it pins pages, so the file grows while it is open.
 
         Raises ``StorageError``.
         """
@@ -289,11 +289,11 @@ class LmdbStateStore:
     # --- installing ---
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """See ``contract.StateStore``."""
+        """Return the name and bytes of a snapshot that has only the given applier records."""
         return bare_stream(applied_through, records)
 
     def begin_install(self, name: bytes) -> None:
-        """See ``contract.StateStore``. Raises ``StorageFull`` and ``StorageError``, as ``install_chunk`` does."""
+        """Start or resume receiving the snapshot ``name``. Raises ``StorageFull`` or ``StorageError``."""
         with self._receiving():
             self._close_received()
             self._received = ReceivedSnapshot.begin(
@@ -301,17 +301,16 @@ class LmdbStateStore:
             )
 
     def received_bytes(self, name: bytes) -> int:
-        """See ``contract.StateStore``."""
+        """Return how many bytes of the snapshot ``name`` are stored, so that a transfer can resume."""
         received = self._received
         return received.durable_bytes if received is not None and received.name == name else 0
 
     def install_chunk(self, position: int, data: bytes) -> None:
-        """See ``contract.StateStore``. What is here already is passed over; what leaves a gap is not kept.
+        """Store a snapshot chunk. Bytes already received are skipped, and a chunk that would leave a gap is ignored.
 
-        Raises
-        ------
-        StorageFull: there is no space; the same chunk may be given again later.
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageFull: There is no space. The same chunk may be passed again later.
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         with self._receiving():
             if self._received is not None:
@@ -319,17 +318,16 @@ class LmdbStateStore:
 
     @property
     def installed_through(self) -> Slot:
-        """See ``contract.StateStore``."""
+        """The slot of the last installed snapshot; ``BEFORE_LOG`` if none was installed."""
         return self._environment.position.installed_through
 
     def prepare_install(self, applied_through: Slot) -> None:
-        """The slow part of ``finish_install``: check the snapshot and make all of it durable, beside reads.
+        """Verify and fsync the received snapshot. This slow part of ``finish_install`` may run concurrently with reads.
 
-        Raises
-        ------
-        Damaged: it is not whole, or not of that slot; what was received is dropped.
-        StorageFull: there is no space; it may be tried again later.
-        StorageError: the outcome is unknown; nothing is written any more.
+        Raises:
+            Damaged: The snapshot is incomplete or at another slot. It is discarded.
+            StorageFull: There is no space. The call may be retried.
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
         with self._receiving():
             if self._received is None:
@@ -341,12 +339,12 @@ class LmdbStateStore:
                 raise
 
     def finish_install(self, applied_through: Slot) -> None:
-        """See ``contract.StateStore``. Changes that were not flushed are forgotten, open snapshots end.
+        """Replace the state with the received snapshot, discarding unflushed changes and closing open snapshots.
 
-        A reader on the owner's thread sees the old state or the new one with each single call. Where several calls
-        must agree, call ``prepare_install`` beside the reads and then this on the owner's thread.
+        Each single read on the owner's thread sees either the old or the new state. If several reads must agree, run
+        ``prepare_install`` in the background and then call this method on the owner's thread.
 
-        Raises the errors of ``prepare_install``.
+        Raises the same errors as ``prepare_install``.
         """
         self.prepare_install(applied_through)
         assert self._received is not None
@@ -371,20 +369,20 @@ class LmdbStateStore:
             self._received.close()
             self._received = None
 
-    # --- space, and the end ---
+    # --- disk space and shutdown ---
 
     @property
     def file_bytes(self) -> int:
-        """See ``contract.StateStore``."""
+        """The size of the state file, including preallocated space."""
         return self._environment.file_bytes
 
     @property
     def free_bytes(self) -> int:
-        """See ``contract.StateStore``."""
+        """The bytes in the state file that are free for reuse."""
         return self._environment.free_bytes
 
     def close(self) -> None:
-        """See ``contract.StateStore``. No other thread may be inside a call."""
+        """Close the store and its snapshots. No other thread may be using the store."""
         for snapshot in list(self._snapshots):
             snapshot.close()
         self._close_received()
@@ -392,7 +390,7 @@ class LmdbStateStore:
 
 
 def _open_environment(path: Path, step_bytes: int) -> StateEnvironment:
-    """Settle what an earlier process left behind in the folder ``path``, and open what is there. See ``open``."""
+    """Clean up and fsync what an earlier process left in ``path``, then open the state, creating it if absent."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         remove_folder(path / FRESH_FOLDER)
@@ -402,14 +400,14 @@ def _open_environment(path: Path, step_bytes: int) -> StateEnvironment:
         environment = StateEnvironment(path, step_bytes)
         ReceivedSnapshot.clean(path / INCOMING_FOLDER, environment.position.applied_through, step_bytes)
     except (OSError, lmdb.Error) as error:
-        raise lacking_room(f"{path} can't be opened", error) or StorageError(
-            f"{path} can't be opened: {error}; check its owner, its permissions and the room on its disk."
+        raise exhaustion_error(f"{path} can't be opened", error) or StorageError(
+            f"{path} can't be opened: {error}; check its owner, its permissions and the free disk space."
         ) from error
     return environment
 
 
 def _make_empty(path: Path, step_bytes: int) -> None:
-    """An empty state, complete from the moment its file has its name."""
+    """Create an empty state file atomically, by building it in a subdirectory and renaming it."""
     fresh = path / FRESH_FOLDER
     fresh.mkdir(mode=0o700)
     StateEnvironment.create(fresh, step_bytes).close()

@@ -1,6 +1,6 @@
-"""The state store in memory: the same contract as on LMDB, for the simulator and for tests.
+"""An in-memory state store for the simulator and tests, with the same contract as the LMDB store.
 
-``crash`` takes it back to the last completed flush, which is what a real store comes back with after power is lost.
+``crash`` reverts the store to its last completed flush, as a power failure would.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ Pairs = dict[bytes, bytes]
 
 
 class OrderedMap:
-    """Bytes to bytes, in key order; the order is made when somebody scans."""
+    """An ordered map from bytes to bytes. Keys are sorted lazily, at the next scan."""
 
     def __init__(self, pairs: Pairs | None = None) -> None:
         self.pairs: Pairs = dict(pairs or {})
         self._keys: list[bytes] | None = None
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Put one pair."""
+        """Store a value under ``key``."""
         if self._keys is not None and key not in self.pairs:
             self._keys = None
         self.pairs[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Take one key out, if it is there."""
+        """Delete ``key`` if it exists."""
         if self.pairs.pop(key, None) is not None:
             self._keys = None
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with ``start <= key < stop`` (None: to the end), ascending, or descending with ``is_reverse``."""
+        """Iterate over the pairs with ``start <= key < stop`` (None: unbounded), descending if ``is_reverse``."""
         if self._keys is None:
             self._keys = sorted(self.pairs)
         keys = self._keys
@@ -52,7 +52,7 @@ class OrderedMap:
 
 
 class _Durable(msgspec.Struct, array_like=True):
-    """What a completed flush left behind."""
+    """The contents of the store as of the last completed flush."""
 
     applied_through: Slot
     data: Pairs
@@ -69,16 +69,16 @@ class MemorySnapshot:
         self.applied_through = durable.applied_through
 
     def read(self, position: int, bytes_max: int) -> tuple[bytes, bool]:
-        """See ``contract.StateSnapshot``."""
+        """Return a chunk of the snapshot, and whether it is the last."""
         chunk = self._bytes[position : position + bytes_max]
         return chunk, position + len(chunk) >= len(self._bytes)
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because an in-memory snapshot holds no resources."""
 
 
 class MemoryStateStore:
-    """Satisfies ``contract.StateStore``; durable means "survives ``crash``"."""
+    """An in-memory ``StateStore``. Data counts as durable if it survives ``crash``."""
 
     def __init__(self) -> None:
         self._durable = _Durable(BEFORE_LOG, {}, {})
@@ -98,20 +98,20 @@ class MemoryStateStore:
         self._is_flushed = False
 
     def crash(self) -> None:
-        """Lose everything that no completed flush holds."""
+        """Simulate a crash by discarding all changes since the last completed flush."""
         self._restore()
 
     # --- the state machine's map ---
 
     def get(self, key: bytes) -> bytes | None:
-        """See ``contract.StateStore``."""
-        return self._get(key)  # as deep as in a file: the stack may end here
+        """Return the value of ``key``, or None."""
+        return self._get(key)  # same call depth as the LMDB store, in case of a RecursionError
 
     def _get(self, key: bytes) -> bytes | None:
         return self._data.pairs.get(key)
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """See ``contract.StateStore``."""
+        """Store the given keys, deleting those whose value is None."""
         self._dirty_data.update(changes)
         for key, value in changes.items():
             if value is None:
@@ -120,24 +120,24 @@ class MemoryStateStore:
                 self._data.put(key, value)
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See ``contract.StateStore``."""
+        """Iterate over the pairs with ``start <= key < stop``, descending if ``is_reverse``."""
         return self._data.scan(start, stop, is_reverse=is_reverse)
 
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """See ``contract.StateStore``."""
+        """Return the first rows of a key range, and the key through which they are complete."""
         rows = list(islice(self._data.scan(start, stop, is_reverse=is_reverse), count))
         return rows, rows[-1][0] if len(rows) == count else None
 
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:
-        """See ``contract.StateStore``."""
+        """Return one of the applier's records, or None."""
         return self._records.pairs.get(key)
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """See ``contract.StateStore``."""
+        """Store one of the applier's records, or delete it if ``value`` is None."""
         if value is None:
             self._records.delete(key)
         else:
@@ -145,26 +145,26 @@ class MemoryStateStore:
         self._dirty_records[key] = value
 
     def scan_records(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """See ``contract.StateStore``."""
+        """Iterate over the applier's records whose keys start with ``prefix``."""
         for key, value in self._records.scan(prefix, None, is_reverse=False):
             if not key.startswith(prefix):
                 return
             yield key, value
 
-    # --- flush: what was set aside becomes durable together ---
+    # --- flush ---
 
     @property
     def durable_through(self) -> Slot:
-        """See ``contract.StateStore``."""
+        """The last applied slot that a completed flush includes."""
         return self._durable.applied_through
 
     @property
     def unflushed_keys(self) -> int:
-        """See ``contract.StateStore``."""
+        """The number of changed keys that are not yet part of a flush."""
         return len(self._dirty_data) + len(self._dirty_records)
 
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
-        """See ``contract.StateStore``."""
+        """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress."""
         for key, value in late:
             self.put_record(key, value)
         if self._flushing_through is not None:
@@ -176,7 +176,7 @@ class MemoryStateStore:
         return True
 
     def flush(self) -> None:
-        """See ``contract.StateStore``."""
+        """Make the changes frozen by ``begin_flush`` survive a simulated crash."""
         if self._flushing_through is None or self._is_flushed:
             return
         _change(self._durable.data, self._flushing_data)
@@ -185,8 +185,8 @@ class MemoryStateStore:
         self._is_flushed = True
 
     def end_flush(self) -> None:
-        """See ``contract.StateStore``."""
-        assert self._is_flushed or self._flushing_through is None, "a generation is let go before it is durable"
+        """Release the in-memory copy of the flushed changes."""
+        assert self._is_flushed or self._flushing_through is None, "end_flush() was called before flush() completed"
         self._flushing_data = {}
         self._flushing_records = {}
         self._flushing_through = None
@@ -194,40 +194,40 @@ class MemoryStateStore:
     # --- transfer ---
 
     def scrub(self, start: bytes) -> tuple[bytes, list[Damaged]]:
-        """See ``contract.StateStore``: memory is not damaged."""
+        """Report no corruption, because the in-memory store has none."""
         return b"", []
 
     def open_snapshot(self) -> MemorySnapshot:
-        """See ``contract.StateStore``."""
+        """Open a snapshot of the last completed flush."""
         return MemorySnapshot(self._durable)
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """See ``contract.StateStore``."""
+        """Return the name and bytes of a snapshot that has only the given applier records."""
         snapshot = MemorySnapshot(_Durable(applied_through, {}, dict(records)))
         return snapshot.name, snapshot.read(0, 2**20)[0]
 
     def begin_install(self, name: bytes) -> None:
-        """See ``contract.StateStore``."""
+        """Start or resume receiving the snapshot ``name``."""
         if name != self._receiving:
             self._receiving = name
             self._received = bytearray()
 
     def received_bytes(self, name: bytes) -> int:
-        """See ``contract.StateStore``."""
+        """Return how many bytes of the snapshot ``name`` are stored, so that a transfer can resume."""
         return len(self._received) if name == self._receiving else 0
 
     def install_chunk(self, position: int, data: bytes) -> None:
-        """See ``contract.StateStore``."""
+        """Store a snapshot chunk, unless it would leave a gap."""
         if position <= len(self._received):
             del self._received[position:]
             self._received += data
 
     def prepare_install(self, applied_through: Slot) -> None:
-        """See ``contract.StateStore``."""
+        """Verify the received snapshot. Raises ``Damaged``."""
         self._whole_snapshot(applied_through)
 
     def finish_install(self, applied_through: Slot) -> None:
-        """See ``contract.StateStore``."""
+        """Verify the received snapshot and replace the state with it."""
         self._durable = self._whole_snapshot(applied_through)
         self.installed_through = applied_through
         self._receiving = b""
@@ -242,21 +242,21 @@ class MemoryStateStore:
         durable = msgspec.msgpack.decode(received, type=_Durable)
         if durable.applied_through != applied_through:
             self._receiving = b""
-            raise Damaged(f"the received state stands at slot {durable.applied_through}, not {applied_through}")
+            raise Damaged(f"the received state is at slot {durable.applied_through}, not {applied_through}")
         return durable
 
     @property
     def file_bytes(self) -> int:
-        """See ``contract.StateStore``: it has no file."""
+        """Always 0, because this store has no file."""
         return 0
 
     @property
     def free_bytes(self) -> int:
-        """See ``contract.StateStore``: it has no file."""
+        """Always 0, because this store has no file."""
         return 0
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because this store holds no resources."""
 
 
 def _change(pairs: Pairs, changes: dict[bytes, bytes | None]) -> None:

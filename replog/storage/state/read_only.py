@@ -1,9 +1,7 @@
-"""Where a state stands, how large it is and which of its rows are damaged, for whoever only looks at it.
+"""Read a state from another process: report on it, verify its rows, or take a snapshot.
 
-A snapshot of a state that another process keeps, read from its file: it costs that process nothing.
-
-The same snapshot gives the same bytes here and there. While it is open its owner's file grows by what is written, as it
-does for a snapshot of its own.
+The node may be running and does no work for these reads. A snapshot taken here has the same bytes as one that the node
+takes. While a snapshot is open, the node's file grows by everything that the node writes.
 """
 
 from __future__ import annotations
@@ -34,17 +32,17 @@ DAMAGED_ROWS_SHOWN: Final = 20
 
 @attrs.frozen(kw_only=True)
 class StateReport:
-    """The facts of ``state/`` at one moment.
+    """A point-in-time summary of ``state/``.
 
-    Parameters
-    ----------
-    applied_through: the slot that the data on the disk stands at; the log is replayed from there.
-    row_count: rows of the state machine and of the sessions.
-    file_bytes: size of the file, part of it allocated ahead of use.
-    live_bytes, free_bytes: pages in use, and pages that LMDB will use again.
-    unfinished: a flush that is whole but for its root page.
-    is_bare: a witness keeps no state: nothing but its position is here.
-    installed_through: where the state stood when it came from another node; 0 if it never did.
+    Attributes:
+        applied_through: The last slot in the state on disk. A starting node replays the log from there.
+        row_count: The number of rows of the state machine and the sessions.
+        file_bytes: The file size, including preallocated space.
+        live_bytes: The size of the pages in use.
+        free_bytes: The size of the pages that LMDB can reuse.
+        unfinished: A flush that is complete except for its root page, if any.
+        is_bare: Whether this is a witness's state, which has no state machine data.
+        installed_through: The slot of the last installed snapshot; 0 if none was installed.
     """
 
     applied_through: Slot
@@ -59,18 +57,18 @@ class StateReport:
 
 
 def look_at_state(path: Path) -> StateReport:
-    """Check the structure of the state in the folder ``path`` and report on it.
+    """Check the structure of the state in the directory ``path``, and return a summary.
 
-    Raises ``StorageError`` or ``Damaged``, see ``pinned``.
+    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
     """
     with _pinned_state(path) as environment:
         return _report(environment)
 
 
 def verify_state(path: Path) -> tuple[StateReport, list[str]]:
-    """Check the structure of the state in the folder ``path`` and every row of it; returns what is wrong with rows.
+    """Check the structure and every row of the state in ``path``. Return a summary and a list of corrupt rows.
 
-    Raises ``StorageError`` or ``Damaged``, see ``pinned``.
+    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
     """
     with _pinned_state(path) as environment:
         return _report(environment), damaged_rows(environment)
@@ -86,7 +84,7 @@ def _pinned_state(path: Path) -> Iterator[PinnedEnvironment]:
 
 
 def damaged_rows(environment: PinnedEnvironment) -> list[str]:
-    """A sentence a damaged row; of many, the first ones and how many there are."""
+    """Return a message for each of the first corrupt rows, followed by a count of any others."""
     found: list[str] = []
     count = 0
     for tree, handle in enumerate(environment.trees):
@@ -117,7 +115,7 @@ def _report(environment: PinnedEnvironment) -> StateReport:
 
 
 class _Pinned(StateFile):
-    """Satisfies ``snapshot.SnapshotSource``, for one snapshot; whoever pinned the file lets it go."""
+    """A ``SnapshotSource`` for a single snapshot, over a read transaction that the caller owns and closes."""
 
     def __init__(self, path: Path, transaction: lmdb.Transaction[bytes], trees: Sequence[Any]) -> None:
         super().__init__(path)
@@ -128,18 +126,18 @@ class _Pinned(StateFile):
         return self._transaction
 
     def end_snapshot(self, _snapshot: object) -> None:
-        """There is nothing to do."""
+        """Do nothing, because the caller closes the read transaction."""
 
 
 class RecordsBeside:
-    """Single records of a state that is only looked at; satisfies ``apply.records.Records``."""
+    """Read-only access to the applier's records in a state file. Implements ``apply.records.Records``."""
 
     def __init__(self, path: Path, read: Callable[[bytes, bytes], bytes | None]) -> None:
         self._file = StateFile(path)
         self._read = read
 
     def get_record(self, key: bytes) -> bytes | None:
-        """None: there is none. Raises ``Damaged``."""
+        """Return the record with this key, or None. Raises ``Damaged``."""
         try:
             stored = self._read(TREE_NAMES[RECORDS], key)
         except Damaged as error:
@@ -151,7 +149,7 @@ class RecordsBeside:
 
 @contextmanager
 def records_beside(path: Path) -> Iterator[RecordsBeside]:
-    """Those of the state in the folder ``path``. Raises as ``snapshot_beside`` does."""
+    """Open the applier's records of the state in ``path`` read-only. Raises the errors of ``snapshot_beside``."""
     try:
         with pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
             yield RecordsBeside(path, read)
@@ -160,17 +158,17 @@ def records_beside(path: Path) -> Iterator[RecordsBeside]:
 
 
 def read_genesis(path: Path) -> bytes:
-    """With which batch the cluster began whose state is in the folder ``path``; empty where nothing there says so."""
+    """Return the cluster's genesis from the state in the directory ``path``, or ``b""`` if it is unavailable."""
     return _read_record(path, GENESIS_KEY)
 
 
 def read_members(path: Path) -> Membership | None:
-    """Who belongs where the state in the folder ``path`` stands; None where nothing there says so."""
+    """Return the membership recorded in the state in the directory ``path``, or None if it is unavailable."""
     return decode_membership(_read_record(path, MEMBERSHIP_KEY))
 
 
 def _read_record(path: Path, key: bytes) -> bytes:
-    """Empty where it is not there, or can't be read."""
+    """Return one of the applier's records, or ``b""`` if it is missing or unreadable."""
     try:
         with records_beside(path) as records:
             return records.get_record(key) or b""
@@ -180,13 +178,12 @@ def _read_record(path: Path, key: bytes) -> bytes:
 
 @contextmanager
 def snapshot_beside(path: Path) -> Iterator[LmdbStateSnapshot]:
-    """The state in the folder ``path`` as its owner made it durable last.
+    """Open a read-only snapshot of the last flush of the state in the directory ``path``.
 
-    Raises
-    ------
-    PermissionError: this user may not read it.
-    StorageError: it can't be read, or another release wrote it.
-    Damaged: it is damaged, as far as it was looked at.
+    Raises:
+        PermissionError: This user may not read the file.
+        StorageError: The file is unreadable or has an unsupported format.
+        Damaged: A part of the file that was read is corrupt.
     """
     try:
         with pinned_rows(path, STATE_LAYOUT, next_step=rebuild(path)) as (transaction, trees):

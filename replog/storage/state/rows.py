@@ -1,11 +1,10 @@
-"""A row as it stands in the state's file: its value, and behind it a checksum over tree, key and value.
+"""The stored form of a state row: its value, followed by a CRC-32C of its tree, key and value.
 
-LMDB has no checksums, so a flipped bit would be read back as data, and a state machine that computes with it takes its
-replica away from the others. The key is part of the sum (with its length, so that no byte can change sides), and so is
-the tree: a sound row in the wrong place is no sound row.
+LMDB has no checksums, so it would return a flipped bit as data and the replica would diverge. The checksum covers the
+tree, the key and the key's length, so it also detects a valid value in the wrong place.
 
-The sum is behind the value because that makes checking it cheap: the CRC-32C of bytes that end in their own CRC-32C is
-the same number for all bytes. It says nothing of rows that are missing; the walk over the pages does (``storage.lmdb.page_check``).
+The checksum comes last because that makes verification cheap: the CRC-32C of any bytes that end in their own CRC-32C is
+a constant. Missing rows are detected by ``storage.lmdb.page_check`` instead.
 """
 
 from __future__ import annotations
@@ -22,34 +21,34 @@ TREE_NAMES: Final = (b"data", b"records")
 ROW_KEY_BYTES_MAX: Final = 511
 SUM_BYTES: Final = 4
 SOUND: Final = 0x48674BC7
-"""What ``crc32c(key + stored, SEEDS[tree][len(key)])`` is for every sound row."""
+"""The value of ``crc32c(key + stored, SEEDS[tree][len(key)])`` for every valid row."""
 SEEDS: Final = tuple(
     tuple(crc32c(b"%d/%d/" % (tree, length)) for length in range(ROW_KEY_BYTES_MAX + 1)) for tree in (DATA, RECORDS)
 )
-"""Where the sum of a row begins, by its tree and the length of its key."""
+"""The initial CRC value for a row, indexed by its tree and its key length."""
 
 
 def seal(tree: int, key: bytes, value: bytes) -> bytes:
-    """What is stored for ``value``. A key longer than ``ROW_KEY_BYTES_MAX`` is an ``IndexError``."""
+    """Return ``value`` with its checksum appended. Raises ``IndexError`` if the key exceeds ``ROW_KEY_BYTES_MAX``."""
     return value + crc32c(key + value, SEEDS[tree][len(key)]).to_bytes(SUM_BYTES, "little")
 
 
 def seal_all(tree: int, rows: list[Row]) -> Iterator[Row]:
-    """Each as ``seal`` does it: a flush has thousands, and a call for each took longer than its sum.
+    """Append a checksum to each row, lazily because rows may be large.
 
-    One at a time, since they may be large.
+    This inlines ``seal``: a flush has thousands of rows, and a function call costs more than the checksum.
     """
     seeds = SEEDS[tree]
     return ((key, value + crc32c(key + value, seeds[len(key)]).to_bytes(SUM_BYTES, "little")) for key, value in rows)
 
 
 def is_sound(tree: int, key: bytes, stored: bytes) -> bool:
-    """Whether ``stored`` is what was once sealed for ``key``, which may be damaged itself."""
+    """Return whether a stored row has a valid checksum. The key itself may be corrupt."""
     return len(key) <= ROW_KEY_BYTES_MAX and crc32c(key + stored, SEEDS[tree][len(key)]) == SOUND
 
 
 def first_damaged(tree: int, rows: Iterable[Row]) -> bytes | None:
-    """The key of the first row that is not sound."""
+    """Return the key of the first row that fails its checksum, or None."""
     seeds = SEEDS[tree]
     for key, stored in rows:
         if len(key) > ROW_KEY_BYTES_MAX or crc32c(key + stored, seeds[len(key)]) != SOUND:

@@ -1,8 +1,8 @@
-"""Receives a snapshot of the state into an environment of its own, which nobody reads before it is whole.
+"""Receive a snapshot into a separate LMDB environment, which is not used until it is complete.
 
-Frames are checked as they arrive and written in transactions of bounded size. Each transaction also writes how far the
-stream is durable and the digest to go on with, so that after a crash a transfer resumes there. What is here is thrown
-away only when it is damaged, when another snapshot begins, or when the live state is as new.
+Frames are verified on arrival and written in transactions of bounded size. Each transaction also stores the stream
+position and the last digest, so that a transfer can resume after a crash. A partial snapshot is discarded only if it is
+corrupt, another snapshot begins, or the live state has caught up with it.
 """
 
 from __future__ import annotations
@@ -26,20 +26,19 @@ from .rows import first_damaged
 from .snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame
 
 COMMIT_BYTES: Final = 4 * 2**20
-"""Rows are written when this much of them has arrived: the memory a transfer takes, and what a crash repeats."""
+"""Received rows are committed in batches of this size, which bounds memory use and the work lost in a crash."""
 _RECEIVING_KEY: Final = b"receiving"
 
 
 class _Receiving(msgspec.Struct, array_like=True):
-    """How far the stream is durable.
+    """The progress of a snapshot transfer, stored with each transaction.
 
-    Parameters
-    ----------
-    received_bytes: position of the first frame that is not in this transaction.
-    digest: of the frame before it.
-    applied_through: what the begin frame says; BEFORE_LOG until it has arrived.
-    counts: rows of each tree.
-    is_whole: the end frame has arrived.
+    Attributes:
+        received_bytes: The stream position of the first frame that is not yet stored.
+        digest: The digest of the frame before that position.
+        applied_through: The snapshot's slot; ``BEFORE_LOG`` until the first frame arrives.
+        counts: The number of rows received for each tree.
+        is_whole: Whether the last frame has arrived.
     """
 
     name: bytes
@@ -54,11 +53,11 @@ _decoder = msgspec.msgpack.Decoder(_Receiving)
 
 
 class _OutOfOrder(Exception):
-    """Rows that do not ascend; the transaction is aborted."""
+    """Aborts the transaction when the received keys are not in ascending order."""
 
 
 class ReceivedSnapshot:
-    """One snapshot being received; belongs to the thread that installs."""
+    """A snapshot that is being received. Only the installing thread may use it."""
 
     def __init__(self, environment: StateEnvironment, receiving: _Receiving) -> None:
         self._environment = environment
@@ -75,12 +74,11 @@ class ReceivedSnapshot:
 
     @classmethod
     def begin(cls, path: Path, name: bytes, *, step_bytes: int) -> ReceivedSnapshot:
-        """Go on with what is in the folder ``path``, if it is of the snapshot ``name``, or begin anew.
+        """Resume receiving the snapshot ``name`` in the directory ``path``, or start over if it holds another one.
 
-        Raises
-        ------
-        StorageFull: there is no space for the beginning; what was made of it goes at the next one.
-        StorageError, lmdb.Error, OSError: the disk failed.
+        Raises:
+            StorageFull: There is no space to start. The next call removes any partial files.
+            StorageError, lmdb.Error, OSError: The disk failed.
         """
         received = cls._resume(path, step_bytes)
         if received is not None:
@@ -95,16 +93,16 @@ class ReceivedSnapshot:
         except (OSError, lmdb.Error, StorageError) as error:
             if is_of_no_space(error):
                 raise StorageFull(
-                    f"{path}: no space to receive a state ({DISK_FULL}). Make space there; it goes on by itself then."
+                    f"{path}: no space to receive a state ({DISK_FULL}). Free some space; the node retries by itself."
                 ) from error
             raise
         return cls(environment, _Receiving(name, 0, name))
 
     @classmethod
     def clean(cls, path: Path, applied_through: Slot, step_bytes: int) -> None:
-        """Remove what can't be resumed, or is no newer than the live state, which stands at ``applied_through``.
+        """Remove a partial snapshot that cannot be resumed or is not newer than the slot ``applied_through``.
 
-        The rest is settled, since a transfer goes on from what is durable. Raises ``StorageError``.
+        A snapshot that is kept is fsynced, so that the transfer resumes from durable data. Raises ``StorageError``.
         """
         settle(path / DATA_FILE, is_lmdb=True)
         received = cls._resume(path, step_bytes)
@@ -116,7 +114,7 @@ class ReceivedSnapshot:
 
     @classmethod
     def _resume(cls, path: Path, step_bytes: int) -> ReceivedSnapshot | None:
-        """What a transfer that was cut short left behind; None if there is nothing, or nothing of use."""
+        """Open the partial snapshot of an interrupted transfer. Return None if there is no usable one."""
         if not (path / DATA_FILE).exists():
             return None
         try:
@@ -132,23 +130,22 @@ class ReceivedSnapshot:
 
     @property
     def name(self) -> bytes:
-        """Which snapshot it is."""
+        """The id of the snapshot."""
         return self._receiving.name
 
     @property
     def data_path(self) -> Path:
-        """The file that becomes the state."""
+        """The path of the LMDB file that will replace the live state."""
         return self._environment.data_path
 
     # --- chunks ---
 
     def add(self, position: int, data: bytes) -> None:
-        """Take the bytes from ``position`` on; what is here already is passed over.
+        """Process a chunk that starts at stream offset ``position``, skipping bytes that were already received.
 
-        Raises
-        ------
-        StorageFull: there is no space; nothing is lost, and the same chunk may be given again.
-        lmdb.Error, OSError: the disk failed.
+        Raises:
+            StorageFull: There is no space. Nothing is lost, and the same chunk may be passed again.
+            lmdb.Error, OSError: The disk failed.
         """
         have = self._receiving.received_bytes + len(self._buffer)
         if position <= have and not self._is_finished and not self._damage:
@@ -161,7 +158,7 @@ class ReceivedSnapshot:
             self._commit()
 
     def _take_frames(self) -> None:
-        """Check and take every frame that is complete; the commit comes between frames, never inside one."""
+        """Verify and consume every complete frame in the buffer. Commits happen only at frame boundaries."""
         used = 0
         try:
             while (frame := decode_frame(self._buffer, used, self._receiving.digest)) is not None:
@@ -197,7 +194,7 @@ class ReceivedSnapshot:
                 receiving.is_whole = True
 
     def _commit(self, *, finish_at: Slot | None = None) -> None:
-        """Make everything taken durable in one transaction; with ``finish_at`` it becomes a state of its own."""
+        """Durably commit the pending rows. With ``finish_at``, mark the state complete at that slot."""
         if self._damage:
             return
         environment, receiving = self._environment, self._receiving
@@ -213,8 +210,8 @@ class ReceivedSnapshot:
                 transaction.put(_RECEIVING_KEY, encode_checked(receiving))
             else:
                 transaction.delete(_RECEIVING_KEY)
-            stands_at = BEFORE_LOG if finish_at is None else finish_at
-            put_position(transaction, store, stands_at, stands_at)
+            slot = BEFORE_LOG if finish_at is None else finish_at
+            put_position(transaction, store, slot, slot)
 
         try:
             environment.transact(2 * self._pending_bytes, write)
@@ -228,12 +225,12 @@ class ReceivedSnapshot:
     # --- end ---
 
     def finish(self, applied_through: Slot) -> None:
-        """Make it a whole state standing at ``applied_through``, durable and closed; once more is no harm.
+        """Commit the snapshot as a complete state at the slot ``applied_through``, fsync it and close it. Idempotent.
 
-        Raises
-        ------
-        Damaged: it is not whole or not of that slot.
-        StorageFull, lmdb.Error, OSError: see ``add``.
+        Raises:
+            Damaged: The snapshot is corrupt, incomplete or at another slot.
+            StorageFull: There is no space.
+            lmdb.Error, OSError: The disk failed.
         """
         if self._is_finished:
             return
@@ -246,15 +243,15 @@ class ReceivedSnapshot:
     def _commit_whole(self, applied_through: Slot) -> None:
         receiving = self._receiving
         if not self._damage and not (receiving.is_whole and not self._buffer):
-            self._damage = f"the received state ends after {receiving.received_bytes} bytes, before it is whole"
+            self._damage = f"the received state is incomplete: it ends after {receiving.received_bytes} bytes"
         if not self._damage and receiving.applied_through != applied_through:
-            self._damage = f"the received state stands at slot {receiving.applied_through}, not {applied_through}"
+            self._damage = f"the received state is at slot {receiving.applied_through}, not {applied_through}"
         self._commit(finish_at=applied_through)
         if self._damage:
             raise Damaged(f"{self._damage}; it is fetched again from the beginning")
 
     def close(self) -> None:
-        """Release the file; what is durable stays for a transfer that resumes."""
+        """Close the file. The committed part stays on disk, so that the transfer can resume."""
         if self._is_open:
             self._is_open = False
             self._environment.close()

@@ -1,8 +1,8 @@
-"""A consistent snapshot of the state as a stream of bytes, made chunk by chunk from a read transaction.
+"""Serialise a consistent snapshot of the state as a byte stream, generated on demand from a read transaction.
 
-The stream is a sequence of frames. A frame's digest is keyed with the digest of the frame before it (the first one with
-the snapshot's name), so a frame is good only in its place, damage is found when its frame arrives, and 16 bytes are all
-that must be remembered to go on after a crash.
+The stream is a sequence of frames that form a hash chain: each frame's digest is keyed with the previous digest, and
+the first with the snapshot's name. A corrupt or misplaced frame is thus detected on arrival, and a receiver needs only
+the last 16-byte digest to resume after a crash.
 
 ```
 stream   begin frame, rows frames (tree 0 ascending, then tree 1 ascending), end frame
@@ -10,12 +10,8 @@ frame    length of body (4), crc32c over previous digest and length (4), digest 
 body     ["b", version, name, applied_through] | ["r", tree, [[key, stored], ...]] | ["e", rows of tree 0, of tree 1]
 ```
 
-Rows travel as they are stored, with the checksum that was made when they were flushed first, and both sides check it.
-
-The same snapshot gives the same bytes and the same name, whoever asks and in whatever chunks. Nothing here knows of
-peers.
-
-Never: make anything one's own state that is not whole.
+Rows are sent as stored, with their original checksums, and both sides verify them. A snapshot always has the same name
+and bytes, for any reader and any chunk size.
 """
 
 from __future__ import annotations
@@ -42,13 +38,13 @@ STREAM_VERSION: Final = 3
 FRAME_BYTES: Final = 256 * 1024
 """A frame is closed when its rows reach this size; a row is never split, so a large value makes a large frame."""
 READERS_AT_ONCE: Final = 4
-"""So many may be inside of large frames without having them made anew for each piece; each costs the memory of one."""
+"""The number of partly read frames to cache, so that this many concurrent readers need not regenerate them."""
 _ROW_BYTES: Final = 8
 HEADER = struct.Struct(">II16s")
 
 
 class Begin(msgspec.Struct, array_like=True, frozen=True, tag="b"):
-    """The first frame: what the stream is."""
+    """The first frame of a snapshot stream: its format version, name and slot."""
 
     version: int
     name: bytes
@@ -56,14 +52,14 @@ class Begin(msgspec.Struct, array_like=True, frozen=True, tag="b"):
 
 
 class Rows(msgspec.Struct, array_like=True, frozen=True, tag="r"):
-    """Rows of one tree, ascending, after all rows before them."""
+    """A frame with the next rows of one tree, in ascending key order."""
 
     tree: int
     pairs: list[Row]
 
 
 class End(msgspec.Struct, array_like=True, frozen=True, tag="e"):
-    """The last frame: how many rows each tree has."""
+    """The last frame of a snapshot stream, with the number of rows in each tree."""
 
     counts: tuple[int, int]
 
@@ -75,23 +71,23 @@ _decoder: msgspec.msgpack.Decoder[Body] = msgspec.msgpack.Decoder(Body)
 
 
 def encode_frame(body: Body, previous: bytes) -> tuple[bytes, bytes]:
-    """The frame of ``body`` after the frame with the digest ``previous``, and its own digest."""
+    """Encode a frame that follows the frame with the digest ``previous``. Return the frame and its digest."""
     data = _encoder.encode(body)
     digest = hashlib.blake2b(data, digest_size=16, key=previous).digest()
     return HEADER.pack(len(data), _length_checksum(previous, len(data)), digest) + data, digest
 
 
 def decode_frame(buffer: bytearray, start: int, previous: bytes) -> tuple[Body, int, bytes] | None:
-    """The frame at ``start`` of ``buffer`` with its size and digest; None if not all of it is here.
+    """Decode the frame at offset ``start``, and return its body, size and digest; None if it is incomplete.
 
-    Raises ``Damaged`` as soon as it can be told that it is not the frame that was sent.
+    Raises ``Damaged`` as soon as the bytes at hand show that the frame is corrupt.
     """
     body_start = start + HEADER.size
     if len(buffer) < body_start:
         return None
     length, checksum, digest = HEADER.unpack_from(buffer, start)
     if checksum != _length_checksum(previous, length):
-        raise Damaged("a frame of the received state has a damaged length")
+        raise Damaged("a frame of the received state has a corrupt length")
     if len(buffer) < body_start + length:
         return None
     data = buffer[body_start : body_start + length]
@@ -100,7 +96,7 @@ def decode_frame(buffer: bytearray, start: int, previous: bytes) -> tuple[Body, 
     try:
         return _decoder.decode(data), HEADER.size + length, digest
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"a frame of the received state is no such frame: {error}") from error
+        raise Damaged(f"a frame of the received state can't be decoded: {error}") from error
 
 
 def _length_checksum(previous: bytes, length: int) -> int:
@@ -108,7 +104,7 @@ def _length_checksum(previous: bytes, length: int) -> int:
 
 
 def bare_stream(applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-    """Name and stream of a state that has these records, a few, and no row of the state machine's."""
+    """Return the name and bytes of a snapshot that has a few applier records and no state machine data."""
     rows = [(key, seal(RECORDS, key, value)) for key, value in sorted(records.items())]
     identity = _encoder.encode((STREAM_VERSION, applied_through, rows))
     name = previous = hashlib.blake2b(identity, digest_size=16, person=b"replog bare").digest()
@@ -119,8 +115,8 @@ def bare_stream(applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[
     return name, stream
 
 
-class _Place(msgspec.Struct, frozen=True):
-    """Where a frame begins: enough to make it again."""
+class _FrameStart(msgspec.Struct, frozen=True):
+    """The stream position and cursor state at the start of a frame, from which the frame can be regenerated."""
 
     position: int
     previous: bytes
@@ -135,7 +131,7 @@ class SnapshotSource(Protocol):
 
     @property
     def trees(self) -> Sequence[Any]:
-        """As ``rows.TREE_NAMES`` names them."""
+        """The handles of the LMDB sub-databases, in the order of ``rows.TREE_NAMES``."""
         ...
 
     def begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]: ...
@@ -148,10 +144,10 @@ class SnapshotSource(Protocol):
 
 
 class LmdbStateSnapshot:
-    """Satisfies ``contract.StateSnapshot``. Remembers one place a frame, so a read at any earlier position is cheap.
+    """A ``StateSnapshot`` over an LMDB read transaction. It indexes frame starts, so seeking backwards is cheap.
 
-    To a later one it has to go through all that lies between. One read goes about as far as it may return bytes, so
-    that nobody keeps the disk by asking for what lies far ahead, or beyond the end.
+    Seeking forwards must generate every frame in between. One ``read`` skips only about as many bytes as it may return,
+    so a request for a distant position cannot monopolise the disk.
     """
 
     def __init__(self, source: SnapshotSource, ahead_bytes: int, on_close: Callable[[LmdbStateSnapshot], None]) -> None:
@@ -168,14 +164,14 @@ class LmdbStateSnapshot:
         self.applied_through = position.applied_through
         identity = _encoder.encode((STREAM_VERSION, position))
         self.name = hashlib.blake2b(identity, digest_size=16, person=b"replog image").digest()
-        self._places = [_Place(0, self.name, 0, b"", (0, 0), is_begin=True)]
+        self._frame_starts = [_FrameStart(0, self.name, 0, b"", (0, 0), is_begin=True)]
         self._starts = [0]
         self._end_bytes: int | None = None
-        self._begun: dict[int, bytes] = {}
-        """Frames of which a reader has a part and will ask for more, the newest last: a large one is made once."""
+        self._partly_read: dict[int, bytes] = {}
+        """A cache of partly read frames, newest last, so that a large frame is generated only once."""
 
     def read(self, position: int, bytes_max: int) -> tuple[bytes, bool]:
-        """See ``contract.StateSnapshot``. Raises ``StorageError`` if it is closed, damaged, or can't be read."""
+        """Return a chunk and whether it is the last. Raises ``StorageError`` if closed, corrupt or unreadable."""
         with self._lock:
             parts: list[bytes] = []
             size = passed = 0
@@ -183,27 +179,27 @@ class LmdbStateSnapshot:
             index = bisect_right(self._starts, position) - 1
             while size < bytes_max and (size or passed < passed_max) and not self._is_past_end(index):
                 start = self._starts[index]
-                frame = self._begun.pop(index, b"") or self._frame(index)
+                frame = self._partly_read.pop(index, b"") or self._frame(index)
                 part = frame[max(0, position - start) :]
                 parts.append(part)
                 size += len(part)
                 passed += len(frame) - len(part)
                 index += 1
             if size > bytes_max:
-                self._begun[index - 1] = frame
-                if len(self._begun) > READERS_AT_ONCE:
-                    del self._begun[next(iter(self._begun))]
+                self._partly_read[index - 1] = frame
+                if len(self._partly_read) > READERS_AT_ONCE:
+                    del self._partly_read[next(iter(self._partly_read))]
             is_last = self._is_past_end(index) and size <= bytes_max
         return b"".join(parts)[:bytes_max], is_last
 
     def close(self) -> None:
-        """Let go of the snapshot; from any thread."""
+        """Release the snapshot's read transaction. Safe to call from any thread."""
         with self._lock:
             if self._transaction is None:
                 return
             self._transaction.abort()
             self._transaction = None
-            self._begun.clear()
+            self._partly_read.clear()
             self._source.end_snapshot(self)
         self._on_close(self)
 
@@ -211,24 +207,24 @@ class LmdbStateSnapshot:
         return self._end_bytes is not None and index >= len(self._starts)
 
     def _frame(self, index: int) -> bytes:
-        """Frame ``index``, made now; also learns where the next one begins."""
-        place = self._places[index]
+        """Generate frame number ``index``, and record where the next frame starts."""
+        place = self._frame_starts[index]
         try:
             body, tree, start, counts = self._body(place)
         except lmdb.Error as error:
             raise self._source.unreadable(error) from error
         frame, digest = encode_frame(body, place.previous)
-        if index + 1 == len(self._places) and self._end_bytes is None:
+        if index + 1 == len(self._frame_starts) and self._end_bytes is None:
             position = place.position + len(frame)
             if isinstance(body, End):
                 self._end_bytes = position
             else:
-                self._places.append(_Place(position, digest, tree, start, counts))
+                self._frame_starts.append(_FrameStart(position, digest, tree, start, counts))
                 self._starts.append(position)
         return frame
 
-    def _body(self, place: _Place) -> tuple[Body, int, bytes, tuple[int, int]]:
-        """The body of the frame at ``place``; tree, key and counts where the next one begins."""
+    def _body(self, place: _FrameStart) -> tuple[Body, int, bytes, tuple[int, int]]:
+        """Return the body of the frame at ``place``, and the tree, key and row counts at which the next one starts."""
         if place.is_begin:
             return Begin(STREAM_VERSION, self.name, self.applied_through), 0, b"", (0, 0)
         tree, start = place.tree, place.start
@@ -242,9 +238,9 @@ class LmdbStateSnapshot:
         return End(place.counts), tree, b"", place.counts
 
     def _pairs(self, tree: int, start: bytes) -> list[Row]:
-        """The rows of one frame. The rule is part of the format: bytes must not depend on who asks."""
+        """Return the rows of one frame. Frame boundaries are part of the format and must not depend on the reader."""
         if self._transaction is None:
-            raise StorageError("this snapshot of the state is closed; the transfer goes on from another one")
+            raise StorageError("this snapshot of the state is closed; the transfer continues from another one")
         cursor = self._transaction.cursor(self._trees[tree])
         pairs: list[Row] = []
         if not (cursor.set_range(start) if start else cursor.first()):

@@ -1,11 +1,10 @@
-"""Makes space for the state before a transaction begins: address space for its map, blocks for its file.
+"""Enlarge the state's memory map and preallocate its disk blocks before each transaction.
 
-LMDB finds out that a disk or its map is full in the middle of a commit. So the map grows in steps and blocks are
-allocated ahead of use, while nothing has been tried and saying no is safe: what raises ``StorageFull`` or
-``AddressSpaceFull`` here wrote nothing and may be tried again.
+LMDB notices a full disk or map only in the middle of a commit. Making space beforehand means that ``StorageFull`` and
+``AddressSpaceFull`` are raised while nothing has been written, so the transaction may be retried.
 
-The map may change its size only while this process has no transaction open, so a snapshot that is being sent holds it
-where it is; ``reserve`` makes it large enough beforehand.
+The map can be resized only while this process has no open transaction. An open snapshot therefore blocks growth, and
+``reserve`` enlarges the map before a snapshot begins.
 """
 
 from __future__ import annotations
@@ -19,21 +18,23 @@ from typing import Any, Final
 import lmdb
 
 from replog.errors import AddressSpaceFull, StorageFull
-from replog.storage.files.preallocation import DISK_FULL, take_blocks
-from replog.storage.lmdb.environment import begin_reading, enlarge_map, is_looked_at
+from replog.storage.files.preallocation import DISK_FULL, allocate_blocks
+from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024
-"""Pages that any transaction rewrites on the way to its records, several times over."""
+"""A generous allowance for the branch and metadata pages that every transaction rewrites."""
 _ALLOCATION_MIN: Final = 1 * MIB
 _ALLOCATION_MAX: Final = 64 * MIB
 _FREE_PAGES_FACTOR: Final = 3
-"""Free pages count as space at a third: those of the last two transactions can't be used, and big values want
-neighbours."""
+"""Only a third of the free pages count as available space.
+
+LMDB cannot reuse the pages freed by the last two transactions, and large values need contiguous pages.
+"""
 
 
 class StateSpace:
-    """Belongs to one environment and its writing thread."""
+    """Space accounting for one state file. Used by the thread that writes the file."""
 
     def __init__(
         self, env: lmdb.Environment, trees: list[Any], data_path: Path, step_bytes: int, lock: threading.Lock
@@ -50,56 +51,58 @@ class StateSpace:
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file, allocated ahead of use."""
+        """The size of the state file, including preallocated space."""
         return self._file_bytes
 
     def read(self, offset: int, length: int) -> bytes:
-        """Bytes of the file, past LMDB; the file is open anyway, so that nothing can be lacking for it."""
+        """Read bytes from the file, bypassing LMDB. Uses the open descriptor, so it cannot run out of descriptors."""
         return os.pread(self._descriptor, length, offset)
 
     def prepare(self, need_bytes: int, *, is_map_held: bool) -> None:
-        """Make space for a transaction of at most ``need_bytes``; this thread has none open.
+        """Ensure space for a transaction of at most ``need_bytes``. This thread must have no open transaction.
 
-        Raises
-        ------
-        StorageFull: there is no space; nothing was written.
-        OSError, lmdb.Error: the disk failed.
+        Raises:
+            StorageFull: There is no space. Nothing was written.
+            OSError, lmdb.Error: The disk failed.
         """
         need_bytes += PATH_BYTES
         used_bytes = self._used_bytes()
         if used_bytes + need_bytes > self._map_bytes and not is_map_held:
-            with contextlib.suppress(AddressSpaceFull):  # free pages may do; if not, LMDB says so before it writes
+            with contextlib.suppress(AddressSpaceFull):  # free pages may suffice; if not, LMDB fails before writing
                 self._grow_map(used_bytes + need_bytes)
         missing_bytes = used_bytes + need_bytes - self._file_bytes
         if missing_bytes <= 0 or self._allocate(missing_bytes):
             return
-        with self._lock:  # nobody reads in this process, but for snapshots
-            is_held_back = is_map_held or is_looked_at(self._env)
+        with self._lock:  # excludes this process's own readers, except snapshots
+            is_held_back = is_map_held or has_open_readers(self._env)
         if not is_held_back and used_bytes - self._live_bytes() >= _FREE_PAGES_FACTOR * need_bytes:
-            # Free pages will do. The file still reaches beyond every page that LMDB may number: a short one is damage.
+            # Free pages suffice. Still extend the file over every page that LMDB may use: a short file counts as
+            # corrupt.
             with contextlib.suppress(OSError):
                 os.ftruncate(self._descriptor, self._file_bytes + missing_bytes)
                 self._file_bytes += missing_bytes
                 return
         raise StorageFull(
             f"{self._data_path}: no space for {need_bytes} bytes more ({DISK_FULL}); nothing was written. "
-            "Make space there; it goes on by itself then."
+            "Free some space; the node retries by itself."
         )
 
     def grow_map_again(self, *, is_map_held: bool) -> None:
-        """LMDB said that the map is full, and wrote nothing: one more step. Raises ``AddressSpaceFull`` as well."""
+        """Enlarge the memory map by one step after LMDB reported it full.
+
+        Raises ``StorageFull`` if an open snapshot prevents that, or ``AddressSpaceFull``.
+        """
         if is_map_held:
             raise StorageFull(
                 f"{self._data_path}: its map of {self._map_bytes} bytes is full and can't grow while a snapshot of the "
-                "state is being sent; nothing was written. It goes on by itself when the transfer ends."
+                "state is being sent; nothing was written. The node retries by itself when the transfer ends."
             )
         self._grow_map(self._map_bytes + 1)
 
     def reserve(self, ahead_bytes: int) -> None:
-        """Make the map so large that ``ahead_bytes`` fit beside what is used; address space, not memory or disk.
+        """Enlarge the memory map to ``ahead_bytes`` beyond the used pages. This takes address space, not RAM or disk.
 
-        Where the process has no room for that, half of it has to do, and so on. Raises ``AddressSpaceFull``: there is
-        none for a step.
+        If that fails, the amount is halved repeatedly. Raises ``AddressSpaceFull`` if not even one step fits.
         """
         try:
             self._grow_map(self._used_bytes() + ahead_bytes)
@@ -109,11 +112,11 @@ class StateSpace:
             self.reserve(ahead_bytes // 2)
 
     def free_bytes(self) -> int:
-        """Pages that transactions may use again."""
+        """Return the bytes in reusable pages."""
         return self._used_bytes() - self._live_bytes()
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the descriptor of the state file."""
         os.close(self._descriptor)
 
     def _grow_map(self, wanted_bytes: int) -> None:
@@ -129,7 +132,7 @@ class StateSpace:
         return (int(self._env.info()["last_pgno"]) + 1) * self._page_size
 
     def _live_bytes(self) -> int:
-        """Pages in use, but for those of the list of free pages."""
+        """Return the bytes in live pages, excluding the pages of the free list itself."""
         with self._lock, begin_reading(self._env) as transaction:
             stats = [transaction.stat(tree) for tree in self._trees]
         stats.append(self._env.stat())
@@ -137,10 +140,10 @@ class StateSpace:
         return (int(pages) + 2) * self._page_size
 
     def _allocate(self, missing_bytes: int) -> bool:
-        """Take blocks for ``missing_bytes`` and more ahead of use; False if there are none."""
+        """Preallocate at least ``missing_bytes``. Return False if the disk is full."""
         step = min(max(self._file_bytes // 8, _ALLOCATION_MIN), _ALLOCATION_MAX)
         for wanted in (max(step, missing_bytes), missing_bytes):
-            if take_blocks(self._descriptor, self._file_bytes, wanted, is_written=False):
+            if allocate_blocks(self._descriptor, self._file_bytes, wanted, is_written=False):
                 self._file_bytes += wanted
                 return True
         return False

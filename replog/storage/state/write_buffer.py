@@ -1,8 +1,8 @@
-"""What was changed and is not in the file yet, and how it is laid over the rows that are.
+"""Buffer unflushed changes to the state, and merge them with the stored rows during scans.
 
-A state store keeps two generations of it: the one that takes changes, and the one that a flush is writing. Both are
-plain dictionaries (a deleted key has None), because reading one key is what a state machine does most. Key order is
-made when somebody scans, and only for the keys that came since the last scan.
+A state store has two buffers, called generations: one takes new changes while a flush writes the other. Each is a plain
+dict, with None for a deleted key, because point reads are the most common operation. Keys are sorted lazily by a scan,
+which sorts in only the keys added since the previous scan.
 """
 
 from __future__ import annotations
@@ -20,48 +20,51 @@ NO_CHANGES: Final[Changes] = {}
 
 _INSERT_MIN: Final = 8
 _INSERT_SHIFT: Final = 7
-"""One new key is inserted in order for up to this power of two of old keys; more of them are sorted in."""
+"""Insert new keys one by one if there is at most one per 2**7 sorted keys; otherwise sort the whole list."""
 
-_BEHIND_ALL: Final = b"\xff" * 512
-"""Longer than any key."""
+_AFTER_ALL_KEYS: Final = b"\xff" * 512
+"""A sentinel that sorts after every valid key."""
 _EDGES_MAX: Final = 2_000
-"""Of stretches that were emptied: each row that is put into one makes two more."""
+"""The limit on the boundaries in ``EmptyRanges``. Each row inserted into an empty range adds two."""
 
 _WINDOW_MIN: Final = 8
 _WINDOW_MAX: Final = 512
 _WINDOW_GROWTH: Final = 4
 
 Window = tuple[list[Row], bytes | None]
-"""The first rows of a range, and up to which key (None: its end) they are complete."""
+"""The first rows of a key range, and the key through which they are complete (None for the whole range)."""
 Read = Callable[[bytes, bytes | None, int, bool, Changes], Window]
-"""``read(start, stop, count, is_reverse, covered)``: a window of about so many rows, or fewer. Any value will do for a
-key that is ``covered``: something lies over it."""
+"""``read(start, stop, count, is_reverse, covered)`` returns a ``Window`` of about ``count`` rows or fewer.
+
+Keys in ``covered`` may have any value, because a buffered change overrides them.
+"""
 
 
-class Emptied:
-    """Stretches of keys in which a scan has found deleted rows only, so that the next scan need not pass over them.
+class EmptyRanges:
+    """A cache of key ranges in which a scan found only deleted rows (tombstones), so that later scans skip them.
 
-    Who takes the first row of a queue again and again would else pass over all that were taken since the last flush.
-    They save time and no more: all are forgotten when many rows were put between them.
+    Without it, repeatedly popping the first row of a queue would rescan every row deleted since the last flush. It is
+    only an optimisation, and is cleared when inserts fragment it too much.
     """
 
     __slots__ = ("_edges",)
 
     def __init__(self) -> None:
         self._edges: list[bytes] = []
-        """Where a stretch begins, and where it has ended, in turn: an odd number of edges lies below what is in one."""
+        """Alternating starts and ends of the ranges, sorted. A key is in a range if it follows an odd number of them.
+        """
 
     def __len__(self) -> int:
         return len(self._edges)
 
     def add(self, start: bytes, end: bytes | None) -> None:
-        """There is no row in ``start <= key < end`` (None: to the last key); joined with the stretches it touches."""
-        edges, end = self._edges, _BEHIND_ALL if end is None else end
+        """Record that ``start <= key < end`` has no rows (None: unbounded), merging with adjacent ranges."""
+        edges, end = self._edges, _AFTER_ALL_KEYS if end is None else end
         first, last = bisect_left(edges, start), bisect_right(edges, end)
         edges[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
 
     def put(self, key: bytes) -> None:
-        """There is a row; what lies on both sides of it stays empty."""
+        """Record that ``key`` now has a row, splitting the empty range that contains it."""
         at = bisect_right(self._edges, key)
         if at % 2:
             if len(self._edges) < _EDGES_MAX:
@@ -70,50 +73,50 @@ class Emptied:
                 self._edges.clear()
 
     def beyond(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> tuple[bytes, bytes | None]:
-        """The range without the stretch that a scan of it would begin in."""
+        """Return the scan range, narrowed to skip the empty range in which the scan would start."""
         if is_reverse:
-            at = bisect_left(self._edges, _BEHIND_ALL if stop is None else stop)
+            at = bisect_left(self._edges, _AFTER_ALL_KEYS if stop is None else stop)
             return (start, self._edges[at - 1]) if at % 2 else (start, stop)
         at = bisect_right(self._edges, start)
         return (self._edges[at], stop) if at % 2 else (start, stop)
 
 
 class Generation:
-    """Changes by key; no key is ever taken out.
+    """A buffer of changes by key. A deletion is stored as None, so keys are never removed.
 
-    ``pairs`` may be written directly until somebody scans: from then on ``emptied`` and the moments have to know.
-    ``late`` are more changes, which nobody reads before they are written.
+    ``pairs`` may be updated directly until the first scan. After that, use ``write`` or ``update``, which maintain
+    ``emptied`` and the open views. ``late`` holds further changes that are not readable until they are flushed.
     """
 
-    __slots__ = ("_keys", "_moment", "emptied", "late", "pairs")
+    __slots__ = ("_keys", "_view", "emptied", "late", "pairs")
 
     def __init__(self, pairs: Changes | None = None) -> None:
         self.pairs: Changes = {} if pairs is None else pairs
-        self.emptied = Emptied()
+        self.emptied = EmptyRanges()
         self.late: Iterable[tuple[bytes, bytes | None]] = ()
         self._keys: list[bytes] = []
-        self._moment: Callable[[], Moment | None] = _no_moment
-        """The last one, if somebody still has it or one before it."""
+        self._view: Callable[[], GenerationView | None] = _no_view
+        """A weak reference to the newest view, which lives as long as it or an older view is in use."""
 
-    def begin_moment(self) -> Moment:
-        """As it is now."""
-        moment, last = Moment(self), self._moment()
+    def begin_moment(self) -> GenerationView:
+        """Return a view of the buffer as it is now, unaffected by later writes."""
+        view, last = GenerationView(self), self._view()
         if last is not None:
-            last.next = moment
-        self._moment = ref(moment)
-        return moment
+            last.next = view
+        self._view = ref(view)
+        return view
 
     def write(self, key: bytes, value: bytes | None) -> None:
-        """Change one key, and let each moment stay what it was."""
-        moment = self._moment()
-        if moment is not None and key not in moment.overwritten:
-            moment.overwritten[key] = self.pairs.get(key, ...)
+        """Change one key, saving its old value for any open views."""
+        view = self._view()
+        if view is not None and key not in view.overwritten:
+            view.overwritten[key] = self.pairs.get(key, ...)
         if value is not None:
             self.emptied.put(key)
         self.pairs[key] = value
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """Change these keys, where there is no moment; ``pairs.update`` will do until somebody has scanned."""
+        """Apply several changes. No view may be open. Before the first scan, ``pairs.update`` is equivalent."""
         if self.emptied:
             for key, value in changes.items():
                 if value is not None:
@@ -121,14 +124,13 @@ class Generation:
         self.pairs.update(changes)
 
     def whole(self) -> Changes:
-        """With those that are late, which are made here, and kept in case that there is no room for them yet."""
+        """Return all changes including ``late``, which is evaluated here and cached in case the flush is retried."""
         made = dict(self.late)
         self.late = made.items()
         return self.pairs | made
 
     def keys_between(self, start: bytes, stop: bytes | None, *, count_max: int, is_reverse: bool) -> list[bytes]:
-        """The first ``count_max`` changed keys of ``start <= key < stop``, or with ``is_reverse`` the last ones,
-        descending."""
+        """Return the first ``count_max`` changed keys in ``start <= key < stop``, descending if ``is_reverse``."""
         self._put_in_order()
         keys = self._keys
         first = bisect_left(keys, start) if start else 0
@@ -138,15 +140,15 @@ class Generation:
         return keys[first : min(last, first + count_max)]
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
-        """The first changes of the range, at most ``count``, and up to which key (None: its end) they are complete."""
+        """Return the first ``count`` changes in a range, and the key through which they are complete (None: all)."""
         keys = self.keys_between(start, stop, count_max=count, is_reverse=is_reverse)
         pairs = self.pairs
         return {key: pairs[key] for key in keys}, keys[-1] if len(keys) == count else None
 
     def _put_in_order(self) -> None:
-        """A dictionary keeps the order of insertion, so the keys that are new here are its last ones.
+        """Sort newly added keys into the key list. A dict keeps insertion order, so they are its last keys.
 
-        The list is taken out meanwhile: after an error in the middle, which a state machine may catch, it is made anew.
+        The list is detached meanwhile, so that it is rebuilt after an exception that the state machine catches.
         """
         new_count = len(self.pairs) - len(self._keys)
         if not new_count:
@@ -162,15 +164,15 @@ class Generation:
         self._keys = keys
 
 
-def _no_moment() -> None:
+def _no_view() -> None:
     return None
 
 
-class Moment:
-    """A generation as it was when a scan of it began.
+class GenerationView:
+    """A view of a write buffer as it was when a scan began (snapshot isolation).
 
-    A write notes what it overwrites once, with the last moment, however many there are; those before it find it by the
-    chain that leads there. So it costs the same with any number of open scans, and is forgotten with them.
+    A write saves the old value only in the newest view, and older views reach it through the ``next`` chain. So the
+    cost of a write does not depend on the number of open scans, and saved values are freed with the views.
     """
 
     __slots__ = ("__weakref__", "_generation", "next", "overwritten", "pairs")
@@ -178,17 +180,17 @@ class Moment:
     def __init__(self, generation: Generation) -> None:
         self._generation = generation
         self.pairs = generation.pairs
-        self.next: Moment | None = None
+        self.next: GenerationView | None = None
         self.overwritten: dict[bytes, bytes | EllipsisType | None] = {}
-        """What was there before the first write since this moment, up to the next one; an ellipsis: no change."""
+        """The old values of the keys written between this view and the next. An ellipsis means the key was absent."""
 
     @property
-    def emptied(self) -> Emptied:
-        """What is known to be empty is so at present: that helps only as long as nothing was written since."""
-        return Emptied() if any(self._overwritten_since()) else self._generation.emptied
+    def emptied(self) -> EmptyRanges:
+        """The buffer's known empty ranges, or none if the buffer has changed since this view was taken."""
+        return EmptyRanges() if any(self._overwritten_since()) else self._generation.emptied
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
-        """See ``Generation.between``; fewer where some came later."""
+        """Return the changes in a range like ``Generation.between``, but as of the time of this view."""
         changes, bound = self._generation.between(start, stop, count, is_reverse)
         for overwritten in self._overwritten_since():
             for key in changes.keys() & overwritten.keys():
@@ -200,7 +202,7 @@ class Moment:
         return changes, bound
 
     def _overwritten_since(self) -> tuple[dict[bytes, bytes | EllipsisType | None], ...]:
-        """The last moment's and this one's, which has taken over those between: the earliest value counts."""
+        """Return the saved old values, newest view first so that the oldest value wins. Shortens the view chain."""
         while self.next is not None and self.next.next is not None:
             for key, value in self.next.overwritten.items():
                 self.overwritten.setdefault(key, value)
@@ -210,16 +212,17 @@ class Moment:
 
 def lay_over(
     read: Read,
-    generations: tuple[Generation | Moment, ...],
+    generations: tuple[Generation | GenerationView, ...],
     start: bytes,
     stop: bytes | None,
     count: int,
     is_reverse: bool,
     covered: Changes = NO_CHANGES,
 ) -> Window:
-    """A window of what ``read`` finds with the generations (older first) laid over it, as far as all of them reach.
+    """Read a batch of stored rows and apply the buffered changes of ``generations``, oldest first.
 
-    It passes over what the last one knows to be empty, and tells it what else is.
+    The batch ends where the first source's data ends. Ranges that the newest generation knows to be empty are skipped,
+    and newly found ones are recorded in it.
     """
     emptied = generations[-1].emptied
     start, stop = emptied.beyond(start, stop, is_reverse=is_reverse)
@@ -256,16 +259,16 @@ def _merge(rows: list[Row], changes: Changes, bound: bytes | None, is_reverse: b
 
 
 def _passed(start: bytes, stop: bytes | None, bound: bytes, is_reverse: bool) -> tuple[bytes, bytes | None]:
-    """The part of a range that a scan has behind it when it has come to the key ``bound``."""
+    """Return the part of a range that a scan has covered when it reaches the key ``bound``."""
     return (bound, stop) if is_reverse else (start, bound + b"\0")
 
 
 def scan_by_windows(
     window: Callable[[bytes, bytes | None, int, bool], Window], start: bytes, stop: bytes | None, *, is_reverse: bool
 ) -> Iterator[Row]:
-    """Rows of ``start <= key < stop`` in windows that grow, up to a number of rows.
+    """Iterate over the rows with ``start <= key < stop``, reading them in batches of growing size.
 
-    Each window is consistent in itself, and nothing is held from one to the next.
+    Each batch is consistent in itself, and no transaction is held between batches.
     """
     count = _WINDOW_MIN
     while True:

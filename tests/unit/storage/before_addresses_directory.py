@@ -1,9 +1,8 @@
-"""Writes the data directory that ``before_addresses_directory.tar.xz`` holds: log format 5, no address of any member.
+"""Generate ``before_addresses_directory.tar.xz``: a data directory in log format 5 without member addresses.
 
-It runs with the code that wrote those, commit f6cf9fe, and not with this one:
+Run this script against commit f6cf9fe, not against the current code:
 
-    PYTHONPATH=<a checkout of it> python tests/unit/storage/before_addresses_directory.py \
-        tests/unit/storage/before_addresses_directory.tar.xz
+    PYTHONPATH=<checkout> python tests/unit/storage/before_addresses_directory.py OUTPUT.tar.xz
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from replog.paxos.values import NO_OP, encode_value
 
 
 def write_directory(path: Path) -> None:
-    """The only member of its cluster: a barrier and eleven no-ops, ten slots known chosen."""
+    """Write the directory of a single-node cluster with a barrier and eleven no-ops, ten of the slots chosen."""
     founders = Membership(1, (NodeId(1),))
     format_directory(path, node=NodeId(1), cluster=bytes(range(16)), membership=founders)
     held = open_directory(path)

@@ -1,8 +1,8 @@
-"""Writes the data directory that ``format_4_directory.tar.xz`` holds: log format 4, which knew no journal.
+"""Generate ``format_4_directory.tar.xz``: a data directory in log format 4, which has no journal.
 
-It runs with the code that wrote those, commit 0762f5d, and not with this one:
+Run this script against commit 0762f5d, not against the current code:
 
-    PYTHONPATH=<a checkout of it> python tests/unit/storage/format_4_directory.py tests/unit/storage/format_4_directory.tar.xz
+    PYTHONPATH=<checkout> python tests/unit/storage/format_4_directory.py OUTPUT.tar.xz
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from replog.paxos.messages import AcceptedSlot
 
 
 def write_directory(path: Path) -> None:
-    """A node that has promised above what it accepted, accepted twelve slots, knows ten of them chosen, dropped two."""
+    """Write a directory with twelve accepted slots (ten chosen, two compacted) and a promise above their ballot."""
     members = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
     format_directory(path, node=NodeId(1), cluster=b"cluster of tests", membership=members)
     held = open_directory(path)

@@ -1,8 +1,7 @@
-"""What a commit of the log costs with its journal and without: ``python -m tests.unit.storage.journal_cost [FOLDER]``.
+"""Measure log commits with and without the journal: ``python -m tests.unit.storage.journal_cost [FOLDER]``.
 
-Groups of one slot of 200 bytes, one after the other, on a disk that exists (a folder in memory says nothing). Both are
-measured in turns, so that a busy machine is as busy for one as for the other. Checkpoints are made when they are due,
-as the log's writer makes them; they are in the CPU time and in the time of a hundred commits, not in p50.
+Each commit has one slot of 200 bytes. Use a real disk, not tmpfs. The two variants are interleaved, so that machine
+load affects both alike. Checkpoints run when due; they count in the CPU time and the mean, but not in p50.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ VALUE = bytes(200)
 
 
 def measure(store: JournaledLogStore, first: int) -> tuple[list[float], float, float]:
-    """Microseconds of each commit, of CPU a commit, and of a commit with its share of checkpoints."""
+    """Return each commit's latency, the CPU time per commit, and the mean including checkpoints, in microseconds."""
     ballot, crc = Ballot(1, NODE), crc32c(VALUE)
     took_us = []
     cpu_s, began_s = time.process_time(), time.perf_counter()

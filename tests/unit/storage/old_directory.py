@@ -1,8 +1,8 @@
-"""Writes the data directory that ``old_directory.tar.xz`` holds: log format 3 and state format 2.
+"""Generate ``old_directory.tar.xz``: a data directory in log format 3 and state format 2.
 
-It runs with the code that wrote those, commit 7792e10, and not with this one:
+Run this script against commit 7792e10, not against the current code:
 
-    PYTHONPATH=<a checkout of it> python tests/unit/storage/old_directory.py tests/unit/storage/old_directory.tar.xz
+    PYTHONPATH=<checkout> python tests/unit/storage/old_directory.py OUTPUT.tar.xz
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MIB = 2**20
 
 
 def write_directory(path: Path) -> None:
-    """A node that has accepted twelve slots, knows ten of them chosen and has flushed eight."""
+    """Write a directory with twelve accepted slots, of which ten are chosen and eight are flushed to the state."""
     members = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
     format_directory(path, node=NodeId(1), cluster=b"cluster of tests", membership=members)
     held = open_directory(path)

@@ -1,4 +1,4 @@
-"""Starts and steers a mounted ``PowerCutDisk``."""
+"""Mount and control a ``PowerCutDisk``, a file system that simulates power failures."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MOUNT_DEADLINE_S = 20.0
 
 
 def why_not() -> str:
-    """Why no power can be cut on this machine; empty: it can."""
+    """Return why this machine cannot mount the simulated file system, or ``""`` if it can."""
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         return "no /dev/fuse that this user may open"
     if os.geteuid() != 0:
@@ -41,16 +41,16 @@ class PowerCut:
 
     @property
     def node(self) -> Path:
-        """Where the workload's data directory is."""
+        """The path of the workload's data directory."""
         return self.mount / "node"
 
     @property
     def said(self) -> Path:
-        """Where the workload says what is durable."""
+        """The path of the file in which the workload records its acknowledged writes."""
         return self.mount / "acknowledged"
 
     def command(self, **fields: Any) -> dict[str, int]:
-        """Obeyed when it returns."""
+        """Send a command to the file system process, and return its reply once the command has taken effect."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(fields) + "\n")
@@ -61,7 +61,7 @@ class PowerCut:
 
 @contextlib.contextmanager
 def mounted(folder: Path) -> Iterator[PowerCut]:
-    """Mount one on ``folder``, and leave nothing behind."""
+    """Mount a ``PowerCutDisk`` on ``folder`` for the duration of the block."""
     folder.mkdir()
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.unit.storage.power_cut_mount", str(folder)],
@@ -95,7 +95,7 @@ def mounted(folder: Path) -> Iterator[PowerCut]:
 
 @pytest.fixture
 def power_cut(tmp_path: Path) -> Iterator[PowerCut]:
-    """A mounted file system whose power can be cut, or a skip that says why there is none."""
+    """Provide a mounted ``PowerCutDisk``, or skip the test if this machine cannot mount one."""
     reason = why_not()
     if reason:
         pytest.skip(reason)

@@ -1,8 +1,8 @@
-"""A file system in memory that knows what would survive a power cut: only what was synced, at best.
+"""An in-memory file system that models which data survives a power failure.
 
-A file's content is durable once the file was synced, and a name once its folder was, which is all that POSIX promises.
-What was not synced may be lost, kept or torn in any combination; ``after_cut`` makes one such combination from a seed.
-It knows nothing of FUSE.
+As in POSIX, a file's contents are durable after an fsync of the file, and its name after an fsync of its directory.
+Other writes may be lost, kept or torn in any combination; ``after_cut`` picks one from a seed. ``power_cut_mount`` adds
+FUSE.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ BLOCK_BYTES = 512
 
 
 class File:
-    """A file: what readers see, what is durable, and what was written since."""
+    """A simulated file: its visible contents, its durable contents, and the writes since the last fsync."""
 
     def __init__(self, mode: int) -> None:
         self.mode = mode | stat.S_IFREG
@@ -41,7 +41,7 @@ class File:
         self.unsynced.clear()
 
     def after_cut(self, chance: random.Random | None) -> bytes:
-        """The durable content, and whatever part of the later writes the disk happened to have done."""
+        """Return the contents after a power failure: the durable data plus a random part of the later writes."""
         content = bytearray(self.durable)
         for offset, data in self.unsynced if chance else []:
             assert chance is not None
@@ -58,7 +58,7 @@ class File:
 
 
 def _sectors(offset: int, data: bytes) -> Iterator[tuple[int, bytes]]:
-    """The parts of a write that lie in one sector each, and where; an empty one is a change of the file's length."""
+    """Split a write at sector boundaries into (offset, data). Empty data means a change of the file's length."""
     start = offset
     while start < offset + len(data) or start == offset:
         end = (start // BLOCK_BYTES + 1) * BLOCK_BYTES
@@ -67,7 +67,7 @@ def _sectors(offset: int, data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 class Folder:
-    """A folder: its names as readers see them, and those that are durable."""
+    """A simulated directory, with its visible entries and its durable entries."""
 
     def __init__(self, mode: int) -> None:
         self.mode = mode | stat.S_IFDIR
@@ -127,17 +127,16 @@ class PowerCutDisk:
         del parent.names[name]
 
     def write_after_cut(self, path: str, target: Path, seed: int | None) -> None:
-        """Write to ``target`` what would be found below ``path`` if the power failed at this moment.
+        """Write to ``target`` the files that would be under ``path`` if the power failed now.
 
-        Parameters
-        ----------
-        seed: decides what the disk did of its unsynced writes; None: nothing of them.
+        Args:
+            seed: Selects which unsynced writes survive; None for none of them.
         """
         chance = random.Random(seed) if seed is not None else None
         _write(self.folder(path), target, chance)
 
     def cut(self, seed: int | None) -> None:
-        """The power fails: what was not durable is gone, but for what ``seed`` lets through."""
+        """Simulate a power failure. ``seed`` selects which unsynced writes survive."""
         _lose(self.root, random.Random(seed) if seed is not None else None)
 
     def _add(self, path: str, node: File | Folder) -> None:
@@ -165,7 +164,7 @@ def _write(folder: Folder, target: Path, chance: random.Random | None) -> None:
 
 
 def _write_sparsely(content: bytes, path: Path) -> None:
-    """A file allocated ahead of use ends in zeros, which need no space."""
+    """Write ``content`` as a sparse file, so that its preallocated trailing zeros take no space."""
     with path.open("wb") as file:
         file.write(content.rstrip(b"\0"))
         file.truncate(len(content))

@@ -1,14 +1,12 @@
-"""Mounts a ``PowerCutDisk`` for real processes: ``python -m tests.unit.storage.power_cut_mount MOUNTPOINT``.
+"""Mount a ``PowerCutDisk`` with FUSE: ``python -m tests.unit.storage.power_cut_mount MOUNTPOINT``.
 
-It answers commands on stdin, one JSON object a line, with one line on stdout:
+The process reads one JSON command per line from stdin, and answers each with one line on stdout:
 
-* ``{"watch": "/node", "into": FOLDER, "count": N, "stride": M}``: from now on, after every M-th operation that changes
-  or syncs something, write to ``FOLDER/K`` what would be found below ``/node`` if the power failed at that moment, and
-  beside it ``FOLDER/K.acknowledged``: what the workload had said by then was durable (its file ``/acknowledged``).
-* ``{"sync": false}``: from now on nothing that is written becomes durable, as if every process were killed just before
-  its syncs; ``true``: it does again, when somebody asks for it.
-* ``{"cut": SEED}``: the power fails; every operation fails until ``{"on": true}``.
-* ``{"report": true}``: how many moments were kept, and how many operations there were.
+- ``{"watch": "/node", "into": FOLDER, "count": N, "stride": M}``: after every M-th modification or fsync, write a crash
+  image of ``/node`` to ``FOLDER/K``, and copy the workload's ``/acknowledged`` file to ``FOLDER/K.acknowledged``.
+- ``{"sync": false}``: ignore fsync, as if every process were killed just before it. ``true`` restores fsync.
+- ``{"cut": SEED}``: simulate a power failure. Every operation fails until ``{"on": true}``.
+- ``{"report": true}``: return the numbers of crash images and operations.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ ACKNOWLEDGED = "/acknowledged"
 
 
 class Mounted(mfusepy.Operations):  # type: ignore[misc]
-    """The disk behind FUSE's operations; one thread serves them, another one the commands."""
+    """The FUSE operations of a ``PowerCutDisk``. One thread serves them, and another serves the commands."""
 
     use_ns = True
 
@@ -151,7 +149,7 @@ class Mounted(mfusepy.Operations):  # type: ignore[misc]
             return handle
 
     def _opened(self, handle: int) -> tuple[File, bool]:
-        """A file opened before the power failed can't be used after it."""
+        """Look up an open file handle. Handles opened before a power failure are invalid after it."""
         if handle not in self._handles:
             raise OSError(errno.EIO, "opened before the power failed")
         return self._handles[handle]
@@ -201,7 +199,7 @@ def _obey(mounted: Mounted) -> None:
 
 
 def main(mountpoint: str) -> None:
-    """Serve until it is unmounted."""
+    """Serve the file system until it is unmounted."""
     mounted = Mounted()
     threading.Thread(target=_obey, args=(mounted,), daemon=True).start()
     mfusepy.FUSE(

@@ -1,4 +1,4 @@
-"""The two state stores behind one way to open, crash and fill them."""
+"""A common interface for opening, crashing and filling the in-memory and LMDB state stores in tests."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ Contents = tuple[dict[bytes, bytes], dict[bytes, bytes], int]
 
 
 class Disk(Protocol):
-    """Where one store lives."""
+    """The simulated or real disk that holds one state store."""
 
     store: StateStore
 
     def crash(self) -> StateStore:
-        """Lose what is not durable; returns the store as it comes back."""
+        """Simulate a crash that loses all unflushed data, and return the reopened store."""
 
     def close(self) -> None: ...
 
 
 class MemoryDisk:
-    """The store in memory."""
+    """A ``Disk`` that holds an in-memory state store."""
 
     def __init__(self, _path: Path) -> None:
         self.memory = MemoryStateStore()
@@ -45,7 +45,7 @@ class MemoryDisk:
 
 
 class LmdbDisk:
-    """The store in a folder. A crash copies the files as they are and opens the copy."""
+    """A ``Disk`` that holds an LMDB state store. A crash copies the files as they are and opens the copy."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -70,14 +70,14 @@ DISKS = {"memory": MemoryDisk, "lmdb": LmdbDisk}
 
 
 def flush(store: StateStore, through: int) -> None:
-    """One whole flush."""
+    """Run all three phases of a flush through the slot ``through``."""
     assert store.begin_flush(Slot(through))
     store.flush()
     store.end_flush()
 
 
 def contents(store: StateStore) -> Contents:
-    """Everything a store holds, and where it durably stands."""
+    """Return a store's data, records and last flushed slot."""
     return dict(store.scan(b"", None)), dict(store.scan_records(b"")), store.durable_through
 
 
@@ -92,14 +92,14 @@ def chunks(snapshot: StateSnapshot, chunk_bytes: int, position: int = 0) -> Iter
 
 
 def transfer(snapshot: StateSnapshot, store: StateStore, chunk_bytes: int = 4096) -> None:
-    """Everything up to the swap."""
+    """Copy a snapshot's chunks into ``store``, without finishing the install."""
     store.begin_install(snapshot.name)
     for position, data in chunks(snapshot, chunk_bytes, store.received_bytes(snapshot.name)):
         store.install_chunk(position, data)
 
 
 def fill(store: StateStore, count: int, through: int, *, value_bytes: int = 100) -> None:
-    """``count`` rows and a tenth as many records, flushed."""
+    """Write ``count`` rows and a tenth as many records, and flush them."""
     for number in range(count):
         store.write({b"row/%08d" % number: (b"%08d/%d/" % (number, through)).ljust(value_bytes, b".")})
         if number % 10 == 0:

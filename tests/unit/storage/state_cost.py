@@ -1,7 +1,7 @@
-"""What the state store costs, printed as a table. Run by hand: ``python -m tests.unit.storage.state_cost``.
+"""Benchmark the state store and print a table: ``python -m tests.unit.storage.state_cost``.
 
-Everything is measured on one store of ``--rows`` rows; the last part builds and sends a state of ``--transfer-rows``
-rows of 1,000 bytes. The figures in ``docs/STATE.md`` come from here.
+The measurements use one store of ``--rows`` rows. The last part transfers a state of ``--transfer-rows`` rows of 1,000
+bytes. The figures in ``docs/STATE.md`` come from this script.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ FLUSHED_KEYS = 15_000
 
 
 def show(what: str, figure: float, unit: str) -> None:
-    """One line of the table."""
+    """Print one line of the result table."""
     print(f"| {what} | {figure:.3g} {unit} |", flush=True)
 
 
 def cost_us(what: str, count: int, work: Callable[[], object]) -> None:
-    """Run ``work``, which does something ``count`` times, and show what one of them costs."""
+    """Run ``work``, which performs ``count`` operations, and print the time per operation."""
     started_s = time.perf_counter()
     work()
     show(what, (time.perf_counter() - started_s) / count * 1e6, "us")
 
 
 def reads_and_scans(store: LmdbStateStore, keys: list[bytes]) -> None:
-    """Rows that are in the file only, then rows that are in memory only."""
+    """Measure reads and scans, first of flushed rows and then of buffered rows."""
     get, write = store.get, store.write
 
     def get_all() -> None:
@@ -78,7 +78,7 @@ def reads_and_scans(store: LmdbStateStore, keys: list[bytes]) -> None:
 
 @contextmanager
 def busy_thread() -> Iterator[list[float]]:
-    """Another thread that never rests; yields the longest it was held up, in seconds."""
+    """Run a CPU-bound thread during the block, and yield its longest pause in seconds."""
     is_over = threading.Event()
     longest_s = [0.0]
 
@@ -99,7 +99,7 @@ def busy_thread() -> Iterator[list[float]]:
 
 
 def flushes(store: LmdbStateStore, chance: random.Random, rows: int) -> None:
-    """Flushes of random rows, alone and beside a thread that is always busy."""
+    """Measure flushes of random rows, with and without a competing CPU-bound thread."""
     sys.setswitchinterval(0.0005)
     for through in range(3, 9):
         is_busy = through > 5

@@ -1,6 +1,6 @@
-"""Sends a state to another store in one process and prints what it cost: ``python -m tests.unit.storage.state_transfer``.
+"""Measure a snapshot transfer between two stores in one process: ``python -m tests.unit.storage.state_transfer``.
 
-Anonymous memory is what counts: the pages of the file that LMDB maps are the kernel's cache, which it takes back.
+Only anonymous memory counts, because the kernel can reclaim the file pages that LMDB maps.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ROWS_PER_FLUSH = 20_000
 
 
 def memory_bytes(field: str) -> int:
-    """A field of this process's memory account, such as ``RssAnon`` or ``RssFile``."""
+    """Return one of this process's memory statistics, such as ``RssAnon`` or ``RssFile``, in bytes."""
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith(field + ":"):
             return int(line.split()[1]) * 1024
@@ -41,9 +41,9 @@ def build(store: LmdbStateStore, rows: int, value_bytes: int) -> None:
 
 
 def measure(folder: Path, rows: int, value_bytes: int, chunk_bytes: int) -> dict[str, float]:
-    """Build, send and install; returns sizes in bytes and seconds.
+    """Build, send and install a state, and return the sizes in bytes and the durations in seconds.
 
-    Another process builds, so that this one has no memory left over from it that a transfer could use unseen.
+    A subprocess builds the state, so that leftover heap memory cannot hide the transfer's memory use.
     """
     command = [sys.executable, "-m", __spec__.name, "--build-only", "--folder", str(folder)]
     subprocess.run([*command, "--rows", str(rows), "--value-bytes", str(value_bytes)], check=True)

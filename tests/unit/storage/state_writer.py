@@ -1,11 +1,11 @@
-"""A process that flushes a state as fast as it can.
+"""A test process that flushes a state as fast as it can.
 
 ``python -m tests.unit.storage.state_writer FOLDER SAID COUNT [SOURCE]``
 
-It goes on from where the state in ``FOLDER`` stands, flushes ``COUNT`` times, and appends a line to the file ``SAID``
-(``-``: stdout) for each completed flush. With ``SOURCE``, the folder of another state, it first installs a snapshot of
-that one. What a flush holds follows from its position alone, so whoever opens the folder afterwards can tell whether
-data, records and position agree. It ends as a node does: with the exit code of what went wrong.
+It continues from the state in ``FOLDER``, flushes ``COUNT`` times, and appends a line to the file ``SAID`` (``-`` for
+stdout) after each flush. With ``SOURCE``, it first installs a snapshot of the state in that directory. A flush's
+contents depend only on its slot, so a test can check afterwards that data, records and position agree. Errors give the
+same exit codes as in a node.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CHUNK_BYTES = 64 * 1024
 
 
 def expected_contents(through: int) -> Contents:
-    """What a state that was flushed at every position up to ``through`` holds."""
+    """Return the contents that the state must have after the flushes up to the slot ``through``."""
     data: dict[bytes, bytes] = {}
     for slot in range(max(1, through - ROWS), through + 1):
         for key, value in changes(slot).items():
@@ -42,7 +42,7 @@ def expected_contents(through: int) -> Contents:
 
 
 def changes(slot: int) -> dict[bytes, bytes | None]:
-    """Every row changes again within ``ROWS`` positions; some are deleted."""
+    """Return the changes for one slot. Every row changes again within ``ROWS`` slots, and some are deleted."""
     changed: dict[bytes, bytes | None] = {}
     for step in range(CHANGED):
         number = (slot + step * 5) % ROWS
@@ -60,7 +60,7 @@ def put_changes(store: LmdbStateStore, slot: int) -> None:
 
 
 def write(store: LmdbStateStore, said: Said, count: int) -> None:
-    """``count`` flushes."""
+    """Perform ``count`` flushes, and report each one."""
     for slot in range(store.durable_through + 1, store.durable_through + 1 + count):
         put_changes(store, slot)
         flush(store, slot)
@@ -68,7 +68,7 @@ def write(store: LmdbStateStore, said: Said, count: int) -> None:
 
 
 def install(store: LmdbStateStore, said: Said, source_path: Path) -> None:
-    """Take over the state of ``source_path``."""
+    """Install a snapshot of the state in ``source_path``."""
     source = LmdbStateStore.open(source_path, map_step_bytes=STEP_BYTES)
     snapshot = source.open_snapshot()
     transfer(snapshot, store, CHUNK_BYTES)
@@ -79,20 +79,20 @@ def install(store: LmdbStateStore, said: Said, source_path: Path) -> None:
 
 @attrs.frozen
 class Acknowledged:
-    """The last of each kind that the writer said was durable."""
+    """The last flush and the last install that the writer process reported as durable."""
 
     flushed: int = 0
     installed: int = 0
 
     @classmethod
     def read(cls, text: str) -> Acknowledged:
-        """From the writer's lines; one without its line end was not said."""
+        """Parse the writer's output, ignoring an unterminated last line."""
         lines = [line.split() for line in text.splitlines(keepends=True) if line.endswith("\n")]
         return cls(**{word: int(number) for word, number in lines})
 
 
 def check(path: Path, said: Acknowledged) -> int:
-    """Open the state, and hold rows, records and position to each other and to what was said; returns the position."""
+    """Check that the state is consistent and includes all acknowledged flushes, and return its slot."""
     store = LmdbStateStore.open(path, map_step_bytes=STEP_BYTES)
     try:
         through = store.durable_through
@@ -108,7 +108,7 @@ def check(path: Path, said: Acknowledged) -> int:
 
 
 def leave_out_syncs() -> None:
-    """Break the store as careless settings would: what it calls durable then is not."""
+    """Disable LMDB's fsync, so that tests can show that they detect lost writes."""
 
     def careless(path: Path, map_bytes: int, *, is_readonly: bool = False) -> lmdb.Environment:
         return lmdb.open(str(path), map_size=map_bytes, max_dbs=2, create=False, sync=False, lib_version=0)
@@ -118,7 +118,7 @@ def leave_out_syncs() -> None:
 
 
 def main(words: list[str]) -> int:
-    """Write, and say how it ended."""
+    """Run the writer, and return its exit code."""
     path, said_path, count, *more = words
     if "--careless" in more:
         more.remove("--careless")

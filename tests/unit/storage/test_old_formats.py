@@ -1,6 +1,7 @@
 """A directory of an unknown format is refused with a sentence that says what to do, and left alone.
 
-``old_directory.py`` wrote one of log format 3 and state format 2; ``tests/system/migration`` migrates such directories. One of
+``old_directory.py`` wrote one of log format 3 and state format 2; ``tests/system/migration``
+migrates such directories. One of
 the log format before this one is read, and raised (``format_4_directory.py``).
 """
 
@@ -22,7 +23,7 @@ from replog.storage.datadir.inspection import Finding, inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.storage.log.journal import format
 from replog.storage.log.read_only import open_pinned_log
-from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, is_of_format_before, seal
+from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, has_older_format, seal
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import look_at_state, verify_state
@@ -120,7 +121,7 @@ def formats(path: Path) -> tuple[bool, bool]:
     """Whether the identity file, and the log's record of it, are of format 4."""
     with open_pinned_log(path / LOG_FOLDER) as log:
         stored = log.identity_record()
-    return is_of_format_before((path / IDENTITY_FILE).read_bytes()), is_of_format_before(stored)
+    return has_older_format((path / IDENTITY_FILE).read_bytes()), has_older_format(stored)
 
 
 def log_findings(path: Path) -> list[Finding]:

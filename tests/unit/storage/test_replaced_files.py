@@ -46,7 +46,7 @@ def test_what_else_is_there_stays(what: str, tmp_path: Path) -> None:
     os.mkfifo(pipe)
     folder.mkdir()
     for place in (settings, pipe, *([] if what == "a backup" else [folder])):
-        with pytest.raises(Refused, match="name another"):
+        with pytest.raises(Refused, match="specify another"):
             WRITERS[what](place)
     assert {path.name for path in tmp_path.iterdir()} == {"replica.toml", "pipe", "folder"}
     assert (settings.read_text(), pipe.is_fifo(), folder.is_dir()) == ("[members]", True, True)

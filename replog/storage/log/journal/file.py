@@ -1,10 +1,11 @@
-"""The journal's file: made whole or not at all, read without believing it, and written one record at a time.
+"""The file of the write-ahead journal. This is where a log write becomes durable.
 
-A record is one ``pwrite`` of whole blocks into a file whose every block was written before, on a descriptor that makes
-each write durable before it returns (O_DSYNC): one flush of the disk, and nothing for the file system to note down. One
-write is under way, ever. One that fails, or comes back short, is the last (J5).
+``Journal.append`` writes a record with one ``pwrite`` of whole blocks. The descriptor is opened with ``O_DSYNC``, so
+the call returns only when the data is on disk, as if followed by fdatasync. The file is zero-filled at creation, so the
+write changes no file system metadata and costs one disk flush.
 
-Never: overwrite a record that the log does not cover; write a number twice.
+Only one write is in flight at a time, and a failed or short write is fatal (J5). A record is never overwritten before
+it is checkpointed into LMDB, and a sequence number is never reused.
 """
 
 from __future__ import annotations
@@ -35,17 +36,15 @@ from .interface import JournalFile
 
 JOURNAL_FILE: Final = "journal"
 CHECKPOINT_BYTES: Final = 2**20
-"""With about so many bytes of records that the log does not cover a checkpoint is due (``Journal.spread``),"""
+"""A checkpoint is due when about this many journaled bytes are not yet in LMDB (scaled by ``Journal.spread``)."""
 PENDING_BYTES_MAX: Final = 2 * 2**20
-"""and with so many the next one waits for it."""
+"""When this many journaled bytes are not yet in LMDB, the next write waits for a checkpoint (backpressure)."""
 _UNREADABLE: Final = b"\xff" * BLOCK_BYTES
-"""Stands for what the disk can't read: no sector of it has a stamp that is right."""
+"""The substitute for a block that the disk cannot read. None of its sectors has a valid stamp."""
 
 
 def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
-    """Make the file ``path`` anew, durably (J1); None if the disk has no room for it.
-
-    It is complete beside its place before it gets its name, so a crash leaves the file before it, or none.
+    """Create or replace the journal file atomically and durably (J1). Return None if the disk is full.
 
     Raises ``StorageError``.
     """
@@ -72,12 +71,11 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
 
 
 def read_journal(path: Path, owner: Identity | None) -> tuple[Ring, bytes]:
-    """The journal in the file ``path``: its ring, and the whole file. It must have been settled.
+    """Read the journal file, and return its ring geometry and all its bytes. Call ``settle`` on the file first.
 
-    Raises
-    ------
-    Damaged: it is absent, shorter than it says, or its first block is damaged.
-    StorageError: it belongs to another directory, or can't be opened.
+    Raises:
+        Damaged: The file is missing or truncated, or its header block is corrupt.
+        StorageError: The file belongs to another data directory, or cannot be opened.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -96,7 +94,7 @@ def read_journal(path: Path, owner: Identity | None) -> tuple[Ring, bytes]:
 
 
 def _read(descriptor: int, offset: int, length: int) -> bytes:
-    """These bytes; blocks that the disk fails to read are filled with what is none of ours."""
+    """Read a byte range, substituting 0xFF bytes for each block that fails with an I/O error."""
     try:
         data = os.pread(descriptor, length, offset)
     except OSError as error:
@@ -115,44 +113,43 @@ def _write_whole(descriptor: int, data: bytes, offset: int) -> None:
         raise OSError(errno.EIO, f"{written} of {len(data)} bytes were written")
 
 
-class FileOnDisk:
-    """The file ``path``; satisfies ``journal_contract.JournalFile``."""
+class DiskJournalFile:
+    """The production ``JournalFile``: a real file, written through an ``O_DSYNC`` descriptor."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._descriptor = -1
 
     def settle(self) -> None:
-        """See ``JournalFile``."""
+        """Fsync the journal file and evict it from the page cache."""
         settle(self.path)
 
     def read(self, owner: Identity) -> tuple[Ring, bytes]:
-        """See ``JournalFile``."""
+        """Return the journal's ring geometry and all its bytes."""
         return read_journal(self.path, owner)
 
     def create(self, owner: Identity) -> Ring | None:
-        """See ``JournalFile``."""
+        """Create or replace the journal file durably. Return None if the disk is full."""
         return create_journal(self.path, owner, format.JOURNAL_BYTES)
 
     def begin(self) -> None:
-        """See ``JournalFile``."""
+        """Open the file with ``O_DSYNC``, so that each write is durable when it returns."""
         self._descriptor = os.open(self.path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
 
     def write(self, data: bytes, offset: int) -> None:
-        """See ``JournalFile``."""
+        """Write ``data`` durably with one ``pwrite``. A short write raises ``OSError``."""
         _write_whole(self._descriptor, data, offset)
 
     def close(self) -> None:
-        """See ``JournalFile``."""
+        """Close the journal file."""
         os.close(self._descriptor)
 
 
 class Journal:
-    """Writes records, one after the other; belongs to one thread at a time.
+    """Appends records to the write-ahead journal. Only one thread at a time may use it.
 
-    Parameters
-    ----------
-    mark: what the log covers: numbers go on above it, blocks behind it.
+    Args:
+        mark: The last checkpoint. Sequence numbers and blocks continue after it.
     """
 
     def __init__(self, file: JournalFile, ring: Ring, mark: JournalMark) -> None:
@@ -167,19 +164,22 @@ class Journal:
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file."""
+        """The size of the journal file."""
         return self.ring.blocks * BLOCK_BYTES
 
     def append(self, body: bytes) -> None:
-        """Make a record durable; ``ring.takes`` its size. Raises ``OSError``: whether it is durable is unknown."""
+        """Append one record and return when it is durable. The body must fit (``Ring.takes``).
+
+        Raises ``OSError``, in which case the record may or may not be durable.
+        """
         assert not self._is_writing  # J5
         self._is_writing = True
         sequence, place = self._sequence + 1, self.ring.place_after(self._end)
         data = self.ring.frame(sequence, body)
         blocks = len(data) // BLOCK_BYTES
-        passed_over = 0 if place == self._end else self.ring.blocks - self._end
-        self._blocks_taken += passed_over + blocks
-        # J11: neither what the log does not cover nor the last record that it does is written over.
+        skipped = 0 if place == self._end else self.ring.blocks - self._end
+        self._blocks_taken += skipped + blocks
+        # J11: never overwrite a record that is not checkpointed, nor the last checkpointed record.
         assert self._blocks_taken < self.ring.blocks - FIRST_BLOCK, (place, blocks, self._blocks_taken)
         self._file.write(data, place * BLOCK_BYTES)
         self._sequence = self._last = sequence
@@ -188,26 +188,27 @@ class Journal:
         self._is_writing = False
 
     def mark(self, *, is_open: bool) -> JournalMark:
-        """What the log covers, once it holds every record that was written."""
+        """Return the mark to store with a checkpoint of all records written so far."""
         return JournalMark(self.ring.id, self._sequence, self._end, self._last, is_open)
 
     def release(self) -> None:
-        """The log durably covers every record that was written: their blocks may be written again (J11)."""
+        """Allow the blocks of all written records to be reused. Call this after a durable checkpoint (J11)."""
         self._blocks_taken = 0
         self.pending_bytes = 0
-        """Of records that the log does not cover."""
+        """The size of the records that are not yet checkpointed."""
         self.spread = 0.5 + self.ring.stamp_crc(self._sequence) / 2**32
-        """How early or late the next checkpoint is, from 0.5 to 1.5: another one each time, and on each node.
+        """A jitter factor from 0.5 to 1.5 for the next checkpoint, different for each checkpoint and node.
 
-        All write the same bytes; if all brought them to their logs at one moment, no quorum would answer meanwhile."""
+        All nodes write the same data. Without jitter they would checkpoint together, and no quorum would respond.
+        """
         self.due_bytes = int(min(CHECKPOINT_BYTES, self.ring.size_bytes // 8) * self.spread)
-        """With so many pending a checkpoint is due."""
+        """The value of ``pending_bytes`` at which a checkpoint is due."""
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the journal file."""
         self._file.close()
 
 
 def name_of(path: Path) -> Path:
-    """Where the journal of the log in the folder ``path`` is."""
+    """Return the path of the journal file in the log directory ``path``."""
     return path / JOURNAL_FILE

@@ -1,14 +1,11 @@
-"""The bytes of the journal: a file of blocks whose every sector says which record it belongs to.
+"""The on-disk format of the write-ahead journal: a header block followed by a ring buffer of records.
 
-A record is a group of writes that was made durable by one write of the disk, ahead of LMDB. It fills whole blocks, so
-that no sector holds parts of two records: one that a later write tears would take its neighbour along. Every sector
-begins with a stamp, so that what a power cut left is told sector by sector: this record's, an older one's, a later
-one's, or damaged (``journal_reading`` judges). The place of a record follows from the end of the one before, and the
-numbers of records ascend and are never used twice.
+A record holds one group of log writes. It fills whole blocks, so that a torn write cannot corrupt a neighbouring
+record. Every sector starts with a stamp: the record's sequence number and a checksum. After a power failure,
+``recovery`` uses the stamps to classify each sector as current, older, later or corrupt. A record's position follows
+from the end of the previous record. Sequence numbers ascend and are never reused.
 
-``docs/STORAGE.md`` draws it. Nothing here knows of files, LMDB or what a write means beyond its bytes.
-
-Never: put two records into one sector.
+``docs/STORAGE.md`` has a diagram. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -30,10 +27,10 @@ from replog.storage.log.interface import Identity
 
 BLOCK_BYTES: Final = 4096
 SECTOR_BYTES: Final = 512
-"""What a disk writes as a whole; between two sectors a write may be torn."""
+"""The unit that a disk writes atomically. A longer write may be torn between two sectors."""
 SECTORS_A_BLOCK: Final = BLOCK_BYTES // SECTOR_BYTES
 JOURNAL_BYTES: Final = 8 * 2**20
-"""Of the ring, without the block before it."""
+"""The size of the journal's ring buffer, excluding the header block."""
 JOURNAL_RECORD_BYTES_MAX: Final = 256 * 1024
 FIRST_BLOCK: Final = 1
 
@@ -44,7 +41,7 @@ _CRC = struct.Struct(">I")
 STAMP: Final = struct.Struct(">QI")
 SEQUENCE: Final = struct.Struct(">Q")
 HEAD: Final = struct.Struct(">III")
-"""Length of the body, its checksum, and the checksum of both and the record's number."""
+"""A record's header: body length, body checksum, and a checksum of those two and the sequence number."""
 SECTOR_PAYLOAD_BYTES: Final = SECTOR_BYTES - STAMP.size
 BLOCK_PAYLOAD_BYTES: Final = SECTORS_A_BLOCK * SECTOR_PAYLOAD_BYTES
 _NUMBERED = struct.Struct(">QI")
@@ -54,12 +51,12 @@ _ZEROS: Final = bytes(BLOCK_PAYLOAD_BYTES)
 
 @attrs.frozen
 class Ring:
-    """One journal's geometry and stamps.
+    """The geometry of one journal's ring buffer, and the checksums that depend on its id.
 
-    Parameters
-    ----------
-    id: 16 random bytes, made with the file: a sector of another journal is no sector of this one.
-    size_bytes: of the ring; with the block before it that is the file.
+    Attributes:
+        id: 16 random bytes, generated with the file. They seed the checksums, so sectors of another journal are
+            invalid.
+        size_bytes: The size of the ring, excluding the header block.
     """
 
     id: bytes
@@ -71,24 +68,24 @@ class Ring:
 
     @property
     def blocks(self) -> int:
-        """Number of the block behind the last one; the first is ``FIRST_BLOCK``."""
+        """The number of blocks in the file, including the header block."""
         return FIRST_BLOCK + self.size_bytes // BLOCK_BYTES
 
     @property
     def record_blocks_max(self) -> int:
-        """A larger record goes to LMDB at once; in a small ring so does one that is an eighth of it."""
+        """The size limit of a record in blocks, at most an eighth of the ring. Larger groups go directly to LMDB."""
         return min(JOURNAL_RECORD_BYTES_MAX, self.size_bytes // 8) // BLOCK_BYTES
 
     def takes(self, body_bytes: int) -> bool:
-        """Whether a body of this size is a record, or too large for one."""
+        """Return whether a body of this size fits into one journal record."""
         return blocks_for(body_bytes) <= self.record_blocks_max
 
     def place_after(self, end: int) -> int:
-        """The block at which the next record begins, if the one before it ends at ``end`` (J4)."""
+        """Return the first block of the next record, given that the previous record ends at block ``end`` (J4)."""
         return FIRST_BLOCK if self.blocks - end < self.record_blocks_max else end
 
     def frame(self, sequence: int, body: bytes) -> bytes:
-        """The blocks of the record ``sequence``; every sector of them stamped, those of the padding too (J2)."""
+        """Encode a record as whole blocks, with a stamp on every sector, including the padding (J2)."""
         body_crc = self.body_crc(sequence, body)
         payload = b"".join((HEAD.pack(len(body), body_crc, head_crc(sequence, len(body), body_crc)), body))
         padded = payload + _ZEROS[: -len(payload) % BLOCK_PAYLOAD_BYTES]
@@ -96,22 +93,22 @@ class Ring:
         return stamp.join(_sectors(len(padded)).unpack(padded))
 
     def stamp_crc(self, sequence: int) -> int:
-        """What the stamp of a sector of the record ``sequence`` ends with."""
+        """Return the checksum in the sector stamps of record number ``sequence``."""
         return int(crc32c(SEQUENCE.pack(sequence), self._id_crc))
 
     def body_crc(self, sequence: int, body: bytes | memoryview) -> int:
-        """Over whose it is, which record it is, how long it is, and what is in it."""
+        """Return the checksum of a record's body, which also covers the journal id, sequence number and length."""
         return int(crc32c(body, crc32c(_NUMBERED.pack(sequence, len(body)), self._id_crc)))
 
 
 @cache
 def _sectors(payload_bytes: int) -> struct.Struct:
-    """Cuts a record's payload into that of each sector, behind an empty piece; there are as many sizes as blocks."""
+    """Return a ``Struct`` that splits a payload into sectors. An empty first field lets ``join`` stamp them all."""
     return struct.Struct("0s" + f"{SECTOR_PAYLOAD_BYTES}s" * (payload_bytes // SECTOR_PAYLOAD_BYTES))
 
 
 def unframe(record: bytes) -> tuple[bytes, int]:
-    """The body of a whole record, and the checksum that its head has of it."""
+    """Strip the stamps from a complete record, and return its body and the body checksum from its header."""
     offsets = range(0, len(record), SECTOR_BYTES)
     payload = b"".join([record[offset + STAMP.size : offset + SECTOR_BYTES] for offset in offsets])
     length, body_crc, _crc = HEAD.unpack_from(payload)
@@ -119,20 +116,20 @@ def unframe(record: bytes) -> tuple[bytes, int]:
 
 
 def head_crc(sequence: int, body_bytes: int, body_crc: int) -> int:
-    """Tells a damaged length from a damaged body."""
+    """Return the checksum of a record's header, which distinguishes a corrupt length from a corrupt body."""
     return int(crc32c(_NUMBERED_HEAD.pack(sequence, body_bytes, body_crc)))
 
 
 def blocks_for(body_bytes: int) -> int:
-    """Blocks that a record with a body of this size fills."""
+    """Return the number of blocks that a record with a body of this size occupies."""
     return -(-(HEAD.size + body_bytes) // BLOCK_PAYLOAD_BYTES)
 
 
-# --- what is in a record ---
+# --- record bodies ---
 
 
 class _StoredSlot(msgspec.Struct, array_like=True, frozen=True):
-    """``AcceptedSlot`` as it was written; what may be in one was checked when it came, and is not judged again."""
+    """An ``AcceptedSlot`` as stored in the journal. It was validated on arrival, so decoding does not validate it."""
 
     slot: int
     ballot: tuple[int, int]
@@ -145,7 +142,7 @@ class _StoredSlot(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _StoredWrite(msgspec.Struct, array_like=True, frozen=True):
-    """``LogWrite`` as it was written."""
+    """A ``LogWrite`` as stored in the journal."""
 
     promise: tuple[int, int] | None
     slots: list[_StoredSlot]
@@ -163,12 +160,12 @@ _decode = msgspec.msgpack.Decoder(list[_StoredWrite]).decode
 
 
 def encode_body(writes: list[LogWrite]) -> bytes:
-    """The group's writes in order: replaying them is ``LogStore.write`` and nothing else (J3)."""
+    """Encode a group's writes in order. Replaying the record means passing them to ``LogStore.write`` (J3)."""
     return _encode(writes)
 
 
 def decode_body(body: bytes) -> list[LogWrite]:
-    """Raises ``Damaged``: the checksum was right, so whoever wrote it has another format."""
+    """Decode a record body whose checksum is valid. Raises ``Damaged`` if another release's format was used."""
     try:
         return [stored.write() for stored in _decode(body)]
     except (msgspec.DecodeError, ValueError) as error:
@@ -178,22 +175,21 @@ def decode_body(body: bytes) -> list[LogWrite]:
         ) from error
 
 
-# --- the block before the ring ---
+# --- the header block ---
 
 
 def encode_header(ring: Ring, owner: Identity) -> bytes:
-    """The first block of the file: whose journal it is."""
+    """Encode the journal's header block, which holds the ring's size and id and the owner's identity."""
     fields = _HEADER.pack(_MAGIC, _VERSION, ring.size_bytes, ring.id, *_names_of(owner))
     return (fields + _CRC.pack(crc32c(fields))).ljust(BLOCK_BYTES, b"\0")
 
 
 def decode_header(block: bytes, owner: Identity | None) -> Ring:
-    """The ring behind this block; ``owner``: whose it must be, None: anybody's.
+    """Decode the journal's header block. Unless ``owner`` is None, the journal must belong to that identity.
 
-    Raises
-    ------
-    Damaged: it is none of a journal, or fails its checksum.
-    StorageError: it is another version's or another directory's; the message says which.
+    Raises:
+        Damaged: The block is not a journal header, or fails its checksum.
+        StorageError: The journal has another version, or belongs to another data directory.
     """
     if len(block) < BLOCK_BYTES or not block.startswith(_MAGIC):
         raise Damaged("its first block is not that of a journal")

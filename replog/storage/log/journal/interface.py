@@ -1,8 +1,6 @@
-"""What a journal stands on, as protocols: the log behind it and the file that it is in.
+"""The protocols that the write-ahead journal depends on: its file, and the log store behind it.
 
-Production has LMDB and a file with a descriptor that syncs; the simulator has memory that survives a crash.
-
-Never: know LMDB, or a descriptor.
+Production uses an ``O_DSYNC`` file and LMDB. The simulator uses memory that survives a simulated crash.
 """
 
 from __future__ import annotations
@@ -21,57 +19,57 @@ from .format import Ring
 
 
 class LogBehind(DurableLog, Protocol):
-    """The log that a journal is in front of: its transactions say how far the journal is covered by them."""
+    """The log store behind a journal. Each transaction records how much of the journal it includes."""
 
     failure: Failure
-    """Of the log or of the journal: there is one word of it."""
+    """The write failure flag. The log and the journal share it, so a failure of either stops both."""
 
     @property
     def position(self) -> Position:
-        """Where the log stands, by its last transaction; from any thread."""
+        """The position record of the last transaction. Safe to read from any thread."""
 
     def distrust_if(self, reason: str) -> None:
-        """Remember the first reason not to vote; it is stored with the next write and stays for ever (P10)."""
+        """Record a reason to abstain, unless one exists. The next write stores it permanently (P10)."""
 
     def reserve(self, records: list[AcceptedSlot], *, append_above: Slot) -> bool:
-        """Keep space for ``records`` until ``commit``; False if there is none.
+        """Reserve space for ``records`` until the next ``commit``. Return False if there is not enough.
 
-        ``append_above``: the highest slot that there is a record or a reservation for. Raises ``StorageError``.
+        ``append_above`` is the highest slot that has a record or a reservation. Raises ``StorageError``.
         """
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """Make durable in one transaction what space was reserved for, and how far the journal is covered by it.
+        """Durably store ``writes``, for which space was reserved, and the journal ``mark`` in one transaction.
 
-        Raises ``StorageError``: the outcome is unknown; nothing is written any more.
+        Raises:
+            StorageError: The outcome is unknown, and the store refuses further writes.
         """
 
 
 class JournalFile(Protocol):
-    """One file; it need not be there until it is made."""
+    """The file operations of a journal. The file need not exist before ``create``."""
 
     path: Path
-    """Its name in messages, and its place."""
+    """The file's path, which also appears in error messages."""
 
     def settle(self) -> None:
-        """Make what is there durable as it stands, and read it from the disk from here on. Raises ``StorageError``."""
+        """Fsync the file and evict it from the page cache, so that reads see the disk. Raises ``StorageError``."""
 
     def read(self, owner: Identity) -> tuple[Ring, bytes]:
-        """The journal's ring, and the whole file.
+        """Return the journal's ring geometry and all its bytes.
 
-        Raises
-        ------
-        Damaged: it is absent, shorter than it says, or its first block is damaged.
-        StorageError: it belongs to another directory, or can't be opened.
+        Raises:
+            Damaged: The file is missing or truncated, or its header block is corrupt.
+            StorageError: The file belongs to another data directory, or cannot be opened.
         """
 
     def create(self, owner: Identity) -> Ring | None:
-        """Make it anew, durably (J1); None if there is no room for it. Raises ``StorageError``."""
+        """Create or replace the file durably (J1). Return None if the disk is full. Raises ``StorageError``."""
 
     def begin(self) -> None:
-        """What comes is ``write``. Raises ``OSError``."""
+        """Open the file for writing. Raises ``OSError``."""
 
     def write(self, data: bytes, offset: int) -> None:
-        """Durable when it returns. Raises ``OSError``: whether it is, or what part of it, is unknown (J5)."""
+        """Write ``data`` and return when it is durable. After an ``OSError``, any part of it may be durable (J5)."""
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the journal file."""

@@ -1,17 +1,13 @@
-"""What a starting node makes of its journal: the records that the log lacks, or why it can't start, or must abstain.
+"""Crash recovery for the write-ahead journal: find the records that are not yet in LMDB. Nothing is written.
 
-Nothing is written here. A journal that may hold what the log does not and can't be relied on is refused as a whole: a
-node that forgot what it promised must not vote (P9). After a clean stop nothing is in it, and it may be made anew.
+If the journal may hold such records but is missing, unreadable or the wrong file, the node refuses to start: a node
+that has forgotten its promises must not vote (P9). After a clean shutdown LMDB has every record, so the journal may be
+recreated.
 
-Never: start without a journal that a process may have written to.
-
-Judges what a journal holds beyond the log: whole records, a torn end, or damage. A function of bytes alone.
-
-One write is under way at a time, so of all records only the newest can be torn, and it was never acknowledged. What is
-neither whole nor such an end is damage, and what it held may have been a vote (P10). The stamps say which it is: a torn
-record has sectors that are still an older one's; a damaged one has none, or a later record stands behind it.
-
-Never: take damage for an end.
+Only one write is in flight at a time, so only the newest record can be torn, and it was never acknowledged. Any other
+invalid record is corrupt and may have held a vote, so the node must abstain (P10). The sector stamps tell the two
+apart: a torn record still has sectors of an older record, whereas a corrupt one has none or is followed by a later
+record.
 """
 
 from __future__ import annotations
@@ -25,7 +21,7 @@ from typing import Final
 import attrs
 
 from replog.errors import Damaged, StorageError
-from replog.storage.log.environment import NEVER_FRESH
+from replog.storage.log.environment import UNUSABLE_LOG_ADVICE
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import NO_JOURNAL, JournalMark
 
@@ -48,16 +44,15 @@ _STAMPED: Final = struct.Struct(f">QI{SECTOR_PAYLOAD_BYTES}x")
 
 
 @attrs.frozen
-class Found:
-    """What stands in a journal behind the records that the log covers.
+class JournalContents:
+    """The records that a journal holds after the last checkpoint.
 
-    Parameters
-    ----------
-    bodies: of the whole records, in order.
-    last: number of the last record that is whole, or that the log covers; 0: there was none.
-    end: the block behind it.
-    used_through: no record after these has a number up to here (J6).
-    damage: why what follows can't be read, and the node must abstain; empty: nothing followed.
+    Attributes:
+        bodies: The bodies of the complete records, in order.
+        last: The sequence number of the last complete or checkpointed record; 0 if there is none.
+        end: The first block after that record.
+        used_through: New records must have a higher sequence number than this (J6).
+        damage: The corruption after these records that forces the node to abstain; empty if there is none.
     """
 
     bodies: list[bytes]
@@ -68,7 +63,7 @@ class Found:
 
 
 class Anchor(enum.Enum):
-    """What stands where the last record that the log covers ends (J15)."""
+    """Whether the journal has the last checkpointed record, or an older or later one, at its position (J15)."""
 
     SOUND = enum.auto()
     OLDER = enum.auto()
@@ -82,19 +77,18 @@ class _Sector(enum.Enum):
     BAD = enum.auto()
 
 
-def read_records(ring: Ring, data: bytes, mark: JournalMark) -> Found:
-    """Everything behind ``mark``, by the rules of J14.
+def read_records(ring: Ring, data: bytes, mark: JournalMark) -> JournalContents:
+    """Read the records after the checkpoint ``mark``, following rule J14.
 
-    Parameters
-    ----------
-    data: the whole file; what the disk could not read is filled with ones.
-    mark: what the log covers.
+    Args:
+        data: The whole journal file, with unreadable blocks filled with 0xFF.
+        mark: The journal position stored with the last checkpoint.
     """
-    return _Reading(ring, data, mark).run()
+    return _JournalScan(ring, data, mark).run()
 
 
 def check_anchor(ring: Ring, data: bytes, mark: JournalMark) -> Anchor:
-    """Whether this is the journal that the log was written beside: one that was set back lacks the last record."""
+    """Check that the journal has the last checkpointed record. A journal that was rolled back lacks it."""
     if not mark.last:
         return Anchor.SOUND
     match _kind(ring, STAMP.unpack_from(data, mark.end * BLOCK_BYTES - SECTOR_BYTES), mark.last):
@@ -107,7 +101,7 @@ def check_anchor(ring: Ring, data: bytes, mark: JournalMark) -> Anchor:
 
 
 def highest_stamp(ring: Ring, data: bytes, above: int) -> int:
-    """The highest number above ``above`` that a sector is stamped with, or ``above``."""
+    """Return the highest sequence number in any valid sector stamp, or ``above`` if that is higher."""
     stamps = set(_STAMPED.iter_unpack(data[FIRST_BLOCK * BLOCK_BYTES :]))
     later = [sequence for sequence, crc in stamps if sequence > above and crc == ring.stamp_crc(sequence)]
     return max(later, default=above)
@@ -124,8 +118,8 @@ def _kind(ring: Ring, stamp: tuple[int, ...], sequence: int) -> _Sector:
     return _Sector.OLD if found < sequence else _Sector.LATER
 
 
-class _Reading:
-    """One pass over one journal."""
+class _JournalScan:
+    """One sequential scan of a journal's records."""
 
     def __init__(self, ring: Ring, data: bytes, mark: JournalMark) -> None:
         self._ring = ring
@@ -134,15 +128,15 @@ class _Reading:
         self._sequence = mark.covered + 1
         self._last, self._end = mark.last, mark.end
 
-    def run(self) -> Found:
+    def run(self) -> JournalContents:
         bodies: list[bytes] = []
         while (body := self._whole_record()) is not None:
             bodies.append(body)
         used_through = max(self._sequence, self._highest)
-        return Found(bodies, self._last, self._end, used_through, self._damage())
+        return JournalContents(bodies, self._last, self._end, used_through, self._damage())
 
     def _whole_record(self) -> bytes | None:
-        """The body of the record that is expected next, if all of it is there; then the one after it is expected."""
+        """Return the body of the next record and advance past it. Return None if that record is incomplete."""
         place = self._ring.place_after(self._end)
         length = self._head_at(place)
         if length is None:
@@ -159,22 +153,22 @@ class _Reading:
         return body
 
     def _damage(self) -> str:
-        """Why the record that is expected next is damaged, or empty: it was never written, or not to its end."""
+        """Describe the corruption of the next record. Return ``""`` if the record is merely unwritten or torn."""
         place, name = self._ring.place_after(self._end), f"record {self._sequence} of the journal"
         if self._highest > self._sequence:
-            return f"{name} is damaged, and record {self._highest} stands behind it"
+            return f"{name} is corrupt, and record {self._highest} follows it"
         (kind, *_others) = self._kinds(place, 1)
         if kind is _Sector.OLD:
             return ""
         length = self._head_at(place)
         if length is None:
-            return f"the head of {name} is damaged"
+            return f"the head of {name} is corrupt"
         if _Sector.OLD in self._kinds(place, blocks_for(length)):
             return ""
-        return f"{name} is damaged"
+        return f"{name} is corrupt"
 
     def _head_at(self, place: int) -> int | None:
-        """The length that a record which begins here says it has; None: none of the expected number does, or not so."""
+        """Return the body length of the record at block ``place``; None if its number or header is wrong."""
         offset = place * BLOCK_BYTES
         if _kind(self._ring, STAMP.unpack_from(self._data, offset), self._sequence) is not _Sector.NEW:
             return None
@@ -189,85 +183,82 @@ class _Reading:
         return [_kind(self._ring, stamp, self._sequence) for stamp in stamps]
 
 
-_ONLY_THERE: Final = (
-    "What the node wrote last may be nowhere else, so nothing was changed. If the file was moved, put back the one "
-    "that the node wrote last, and never an older copy. If it is lost while a quorum of the others runs, "
-    "`replog rejoin` on this directory brings the node back with its state; else the disk is lost:"
+_LOST_JOURNAL_ADVICE: Final = (
+    "The node's latest writes may exist only in this file, so nothing was changed. If the file was moved, put back "
+    "the one that the node wrote last, never an older copy. If it is lost and a quorum of the other nodes is running, "
+    "run `replog rejoin` on this directory, which keeps the node's state. Otherwise treat the disk as lost:"
 )
 
 
 @attrs.frozen
-class Opened:
-    """A journal as it was found.
+class OpenedJournal:
+    """The result of opening a journal.
 
-    Parameters
-    ----------
-    ring: None: there is none that can be gone on with.
-    found: what it holds beyond the log.
+    Attributes:
+        ring: The journal's geometry; None if there is no usable journal.
+        found: The records after the last checkpoint.
     """
 
     ring: Ring | None
-    found: Found
+    found: JournalContents
 
 
-def open_journal(file: JournalFile, owner: Identity, mark: JournalMark) -> Opened:
-    """Make the journal in ``file`` durable as it stands, and read what the log lacks.
+def open_journal(file: JournalFile, owner: Identity, mark: JournalMark) -> OpenedJournal:
+    """Fsync the journal file, and read the records that are not yet in the log.
 
-    Parameters
-    ----------
-    owner: whose it must be.
-    mark: what the log says of it.
+    Args:
+        owner: The identity that the journal must have.
+        mark: The journal position stored with the last checkpoint.
 
-    Raises
-    ------
-    Damaged: it may hold what the log lacks, and is missing, short, damaged in its first block, or was set back.
-    StorageError: it can't be made durable, or read, or is another directory's.
+    Raises:
+        Damaged: The journal may hold such records but is missing, truncated or rolled back, or its header is corrupt.
+        StorageError: The journal cannot be fsynced or read, or belongs to another data directory.
     """
     if mark.id == NO_JOURNAL:
-        return Opened(None, _nothing(mark))
+        return OpenedJournal(None, _nothing(mark))
     file.settle()
-    return _judge(file.path, lambda: file.read(owner), mark)
+    return _read_and_validate(file.path, lambda: file.read(owner), mark)
 
 
-def judge_journal(file: Path, owner: Identity | None, mark: JournalMark) -> Opened:
-    """The same, of a file that is read as it stands; ``owner`` is None where that is damaged in the log."""
-    return _judge(file, lambda: read_journal(file, owner), mark)
+def inspect_journal(file: Path, owner: Identity | None, mark: JournalMark) -> OpenedJournal:
+    """Read a journal like ``open_journal``, but without fsync. Pass None as ``owner`` if the identity is corrupt."""
+    return _read_and_validate(file, lambda: read_journal(file, owner), mark)
 
 
-def _judge(file: Path, read: Callable[[], tuple[Ring, bytes]], mark: JournalMark) -> Opened:
+def _read_and_validate(file: Path, read: Callable[[], tuple[Ring, bytes]], mark: JournalMark) -> OpenedJournal:
     try:
         ring, data = read()
-        _check_is_the_one(ring, data, mark)
+        _check_matches_log(ring, data, mark)
     except StorageError as error:
         if not mark.is_open:
-            return Opened(None, _nothing(mark))
+            return OpenedJournal(None, _nothing(mark))
         kind = type(error)
-        raise kind(f"{file}: {error}. {_ONLY_THERE} {NEVER_FRESH}") from error
+        raise kind(f"{file}: {error}. {_LOST_JOURNAL_ADVICE} {UNUSABLE_LOG_ADVICE}") from error
     if mark.is_open:
-        return Opened(ring, read_records(ring, data, mark))
-    return Opened(ring, _closed(ring, data, mark))
+        return OpenedJournal(ring, read_records(ring, data, mark))
+    return OpenedJournal(ring, _closed(ring, data, mark))
 
 
-def _check_is_the_one(ring: Ring, data: bytes, mark: JournalMark) -> None:
+def _check_matches_log(ring: Ring, data: bytes, mark: JournalMark) -> None:
     if ring.id != mark.id:
-        raise Damaged("it is another one than the log was written beside")
+        raise Damaged("its id does not match the journal id stored in the log")
     match check_anchor(ring, data, mark):
         case Anchor.OLDER:
             raise Damaged(f"it lacks record {mark.last}, which the log has: it is an older copy")
         case Anchor.LATER:
-            raise Damaged(f"where record {mark.last} ends, which is the log's last, stands a later one")
+            raise Damaged(f"a later record has overwritten record {mark.last}, which is the log's last")
         case Anchor.SOUND:
             pass
 
 
-def _nothing(mark: JournalMark) -> Found:
-    return Found([], mark.last, mark.end, mark.covered, "")
+def _nothing(mark: JournalMark) -> JournalContents:
+    return JournalContents([], mark.last, mark.end, mark.covered, "")
 
 
-def _closed(ring: Ring, data: bytes, mark: JournalMark) -> Found:
-    """After a clean stop the log has every record; one that it does not know of was written after this log was."""
+def _closed(ring: Ring, data: bytes, mark: JournalMark) -> JournalContents:
+    """Check a journal after a clean shutdown. A record that the log lacks means that the log was rolled back."""
     highest = highest_stamp(ring, data, mark.covered)
     if highest == mark.covered:
         return _nothing(mark)
-    damage = f"the journal has record {highest} and the log ends with record {mark.covered}: the log was set back"
-    return Found([], mark.last, mark.end, highest, damage)
+    damage = f"the journal has record {highest} and the log ends with record {mark.covered}: the log was rolled back"
+    return JournalContents([], mark.last, mark.end, highest, damage)

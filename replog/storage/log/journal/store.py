@@ -1,22 +1,17 @@
-"""The log as a node uses it: LMDB, and a journal in front of it that makes a group durable with one flush of the disk.
+"""The production log store: a write-ahead journal in front of LMDB.
 
-LMDB is the log: slots, promise, membership and positions live there. A commit of it flushes twice, and rewrites the
-pages on the way to each record; so a group is made durable in the journal first, and after a while, or a MiB, all that
-gathered there goes to LMDB in one transaction, the checkpoint. Everything the checkpoint needs is reserved before the
-journal is written, so a full disk says so while nothing has been tried. The simulator runs the same over memory.
+LMDB holds the slots, the promise, the membership and the position. But an LMDB commit needs two fsyncs and rewrites the
+pages above each record. So a group of writes first becomes durable in the journal, with one synchronous write
+(``Journal.append``). After a delay or about 1 MiB, a checkpoint copies all journaled writes into LMDB in one
+transaction. Space for the checkpoint is reserved before the journal write, so a full disk is detected while nothing has
+been written. The simulator runs the same code on memory.
 
-The rules are those of ``docs/STORAGE.md``, "The journal" (J1 to J20). What protects them is order: nothing is in LMDB's
-position that is not in LMDB, nothing is let go of before LMDB has it durably, and a process begins with one durable
-transaction that holds everything it found.
+Rules J1 to J20 of ``docs/STORAGE.md`` depend on this ordering:
 
-Never: answer or journal anything before that transaction.
-
-What is durable in the journal and not in LMDB yet, as readers see it: each slot's newest record, and a position.
-
-The writer's thread fills it and lets go of it; any thread reads. A reader asks for the position first, then here, then
-in LMDB, in this order (J18): what is let go of here was in LMDB before, so a reader that comes too late finds it there.
-
-Never: let go of anything before LMDB has it durably.
+- LMDB's position never covers data that is not in LMDB.
+- Journal blocks and the in-memory ``Overlay`` are released only after the checkpoint is durable.
+- At startup, one durable transaction stores everything found in the journal, before any reply or new journal write.
+- A reader reads the position, then the overlay, then LMDB (J18). A record that has left the overlay is in LMDB.
 """
 
 from __future__ import annotations
@@ -40,11 +35,14 @@ from replog.storage.log.records import NO_JOURNAL, REPAIR, JournalMark
 from .file import Journal
 from .format import Ring, decode_body, encode_body
 from .interface import JournalFile, LogBehind
-from .recovery import Opened, open_journal
+from .recovery import OpenedJournal, open_journal
 
 
 class Overlay:
-    """Grows until it is let go of as a whole."""
+    """An in-memory copy of the writes that are in the journal but not yet in LMDB. Each checkpoint discards it.
+
+    The writing thread adds to it, and any thread may read it.
+    """
 
     def __init__(self, floor: Slot) -> None:
         self.records: dict[Slot, AcceptedSlot] = {}
@@ -54,7 +52,7 @@ class Overlay:
         self._floor = floor
 
     def add(self, writes: list[LogWrite]) -> None:
-        """These are durable: first their records, then the position that they come to (J10)."""
+        """Add writes that are now durable. Records become visible before the position that covers them (J10)."""
         records = {record.slot: record for write in writes for record in write.slots if record.slot > self._floor}
         if records:
             self.last_slot = max(self.last_slot, *records)
@@ -65,29 +63,29 @@ class Overlay:
         self.writes += writes
 
     def first_in(self, first: Slot, last: Slot) -> Slot | None:
-        """The lowest slot of ``first..last`` that has a record here."""
+        """Return the lowest slot of ``first..last`` that is in the overlay, or None."""
         return next((slot for slot in map(Slot, range(first, last + 1)) if slot in self.records), None)
 
 
 CHECKPOINT_AGE_S: Final = 0.05
 CHECKPOINT_SHARE: Final = 20
-"""A checkpoint is due when the time since the one before is so many times what that one took."""
+"""The delay before a checkpoint is at least this many times the duration of the previous checkpoint."""
 
 
 class JournaledLogStore:
-    """Satisfies ``contract.LogStore``; made by ``DataDirectory.open_log``.
+    """A ``LogStore`` that makes writes durable in a write-ahead journal and checkpoints them into LMDB.
 
-    ``write``, ``checkpoint``, ``compact``, ``install_floor``, ``recover`` and ``finish`` belong to one thread at a
-    time; ``read`` and ``scrub`` may be called from any.
+    Only one thread at a time may call ``write``, ``checkpoint``, ``compact``, ``install_floor``, ``recover`` and
+    ``finish``. Any thread may call ``read`` and ``scrub``.
 
-    Parameters
-    ----------
-    log: what stays; it is closed with this.
-    is_wanted: whether to write a journal. What stands in one is taken over either way.
-    clock: seconds, by which checkpoints are due.
-    on_begun: called when the log has a transaction of this process, and before anything else is written.
+    Args:
+        log: The store behind the journal. Closing this store closes it too.
+        is_wanted: Whether to write a journal. An existing journal is replayed either way.
+        clock: Returns seconds, for scheduling checkpoints.
+        on_begun: Called after this process's first LMDB transaction, before any other write.
 
-    Raises ``StorageError``, see ``open_journal``.
+    Raises:
+        StorageError: The journal is needed but unusable (see ``open_journal``).
     """
 
     def __init__(
@@ -102,7 +100,7 @@ class JournaledLogStore:
         self.identity: Identity = log.identity
         self.log = log
         self._file = file
-        self._opened: Opened | None = open_journal(file, log.identity, log.position.journal)
+        self._opened: OpenedJournal | None = open_journal(file, log.identity, log.position.journal)
         self._is_wanted = is_wanted
         self._clock = clock
         self._on_begun = on_begun
@@ -111,15 +109,12 @@ class JournaledLogStore:
         self._age_s = CHECKPOINT_AGE_S
         self._checkpoint_at_s = math.inf
         self.lack = ""
-        """Why there is no journal though one was asked for; empty: there is one, or nobody asked."""
+        """Why the store runs without a journal although one is configured; otherwise empty."""
 
     # --- opening ---
 
     def recover(self) -> Recovered:
-        """See ``contract.LogStore``; what the journal held is in LMDB when it returns.
-
-        Raises ``StorageError``.
-        """
+        """Replay the journal into LMDB, and return the stored Paxos state. Raises ``StorageError``."""
         if self._opened is None:
             self.checkpoint()
             return self.log.recover()
@@ -129,14 +124,14 @@ class JournaledLogStore:
         writes = [write for body in found.bodies for write in decode_body(body)]
         self.log.distrust_if(found.damage)
         mark = JournalMark(opened.ring.id if opened.ring else NO_JOURNAL, found.used_through, found.end, found.last)
-        ring = self._ring_to_go_on_with(opened)
+        ring = self._existing_or_new_ring(opened)
         if ring is not None:
             if ring is not opened.ring:
                 mark = JournalMark(ring.id, found.used_through)
             mark = msgspec.structs.replace(mark, is_open=True)
         records = [record for write in writes for record in write.slots]
         self.log.reserve(records, append_above=self.log.position.last_slot)
-        self.log.commit(writes, mark)  # also where nothing was found: an older copy of the log lacks it
+        self.log.commit(writes, mark)  # even without writes, so that older copies of the log are detected
         self._on_begun()
         recovered = self.log.recover() if writes or found.damage else recovered
         if ring is not None:
@@ -144,22 +139,22 @@ class JournaledLogStore:
         self._begin_overlay()
         return recovered
 
-    def _ring_to_go_on_with(self, opened: Opened) -> Ring | None:
-        """The journal that was found, or a new one; None: without (J1)."""
+    def _existing_or_new_ring(self, opened: OpenedJournal) -> Ring | None:
+        """Return the existing journal's ring or create a new journal. Return None to run without one (J1)."""
         if not self._is_wanted:
             return None
         ring = opened.ring or self._file.create(self.identity)
         if ring is None:
             self.lack = (
-                f"{self._file.path} can't be made: its disk has no room for it. Writes go to the log itself, "
-                "which takes longer; make room, then start the node again."
+                f"{self._file.path} can't be created: the disk is full. Writes go directly to the log, "
+                "which is slower; free some space, then start the node again."
             )
         return ring
 
     # --- writing ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """See ``contract.LogStore``: durable in the journal, or in LMDB if there is none or the group is too large."""
+        """Make a group of writes durable in the journal, or in LMDB if there is no journal or it does not fit."""
         journal = self._journal
         if journal is None:
             self.log.write(writes)
@@ -179,9 +174,9 @@ class JournaledLogStore:
             self._checkpoint_at_s = -math.inf
 
     def _reserve(self, journal: Journal, writes: list[LogWrite]) -> bool:
-        """Whether there is room for the group in LMDB, and in the journal; what waits goes first where there is none.
+        """Reserve space for a group in LMDB and the journal, checkpointing first if necessary (J9).
 
-        Raises ``StorageFull``: there is none, and it is for acceptances, which can wait; nothing was written (J9).
+        Returns False if there is still not enough space. The group has not been written then.
         """
         records = [record for write in writes for record in write.slots]
         if journal.pending_bytes >= journal.pending_bytes_max:
@@ -196,17 +191,17 @@ class JournaledLogStore:
         return self.log.reserve(records, append_above=append_above)
 
     def _write_directly(self, writes: list[LogWrite]) -> None:
-        """To LMDB at once, behind everything that waits (J17). Raises ``StorageFull``: nothing of it was written."""
+        """Checkpoint, then write directly to LMDB (J17). After ``StorageFull``, none of ``writes`` was stored."""
         self.checkpoint()
         self.log.write(writes)
 
     @property
     def checkpoint_at_s(self) -> float:
-        """See ``contract.LogStore``: so long after the first write since the last one, or at a MiB (J12)."""
+        """When the next checkpoint is due: a delay after the first journaled write, or at once after 1 MiB (J12)."""
         return self._checkpoint_at_s
 
     def checkpoint(self) -> None:
-        """See ``contract.LogStore``: everything journaled is in LMDB, and durable there, when it returns (J11)."""
+        """Copy all journaled writes into LMDB in one durable transaction (J11)."""
         if self._overlay.writes:
             self._checkpoint(is_open=True)
 
@@ -219,36 +214,36 @@ class JournaledLogStore:
         self._age_s = max(CHECKPOINT_AGE_S, CHECKPOINT_SHARE * (self._clock() - began_s))
 
     def _begin_overlay(self) -> None:
-        """Everything is in LMDB: only from here on may readers find it there alone."""
+        """Start an empty overlay. All journaled writes must be in LMDB, where readers will now look for them."""
         self._overlay = Overlay(self.log.position.compacted_through)
         self._checkpoint_at_s = math.inf
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
-        """See ``LmdbLogStore.compaction_target``."""
+        """Return the slot to compact through now (see ``LmdbLogStore.compaction_target``)."""
         return self.log.compaction_target(through, retained_slots=retained_slots, retained_bytes=retained_bytes)
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """See ``LmdbLogStore.compact``; what waits goes first (J17)."""
+        """Checkpoint (J17), then delete old slots with ``LmdbLogStore.compact``."""
         self.checkpoint()
         compacted_through = self.log.compact(through, slots_max=slots_max)
         self._begin_overlay()
         return compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """See ``LmdbLogStore.install_floor``; what waits goes first (J17)."""
+        """Checkpoint (J17), then move the compaction point with ``LmdbLogStore.install_floor``."""
         self.checkpoint()
         self.log.install_floor(through, membership)
         self._begin_overlay()
 
     def abstain(self, reason: str) -> None:
-        """See ``contract.LogStore``."""
+        """Durably record that this node must not vote, and why."""
         self.log.distrust_if(reason)
         self._write_directly([])
 
     # --- reading ---
 
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """See ``contract.LogStore``; what waits in the journal wins (J18)."""
+        """Read a range of slots. A journaled record takes precedence over the one in LMDB (J18)."""
         overlay = self._overlay
         if from_slot <= self.log.position.compacted_through:
             return []
@@ -265,13 +260,13 @@ class JournaledLogStore:
             if not found:
                 raise
         if not found and from_slot <= min(through, overlay.chosen_through):
-            if overlay is not self._overlay:  # a checkpoint has ended, and perhaps a compaction: LMDB can tell
+            if overlay is not self._overlay:  # a checkpoint, and perhaps a compaction, ran meanwhile
                 return self.read(from_slot, through, slots_max=slots_max, bytes_max=bytes_max)
             raise Damaged(f"slot {from_slot}: its record is missing though the slot is known chosen; {REPAIR}")
         return found
 
     def _records(self, overlay: Overlay, first: Slot, last: Slot, bytes_max: int) -> Iterator[AcceptedSlot]:
-        """The records of ``first..last`` up to the first one that is absent. Raises ``Damaged``."""
+        """Yield the records of ``first..last``, stopping at the first missing one. Raises ``Damaged``."""
         while first <= last:
             record = overlay.records.get(first)
             if record is not None:
@@ -287,40 +282,40 @@ class JournaledLogStore:
             first = journaled
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:
-        """See ``contract.LogStore``; a slot that was damaged in LMDB and waits to be written over is none (J18)."""
+        """Verify chosen slots in LMDB. A corrupt slot whose replacement is in the journal is not reported (J18)."""
         overlay = self._overlay
         next_slot, damaged = self.log.scrub(from_slot, slots_max=slots_max)
         return next_slot, [slot for slot in damaged if slot not in overlay.records]
 
-    # --- space, and the end ---
+    # --- disk space and shutdown ---
 
     def is_nearly_full(self) -> bool:
-        """See ``contract.LogStore``."""
+        """Return whether space is so low that new commands should be refused."""
         return self.log.is_nearly_full()
 
     def is_short(self) -> bool:
-        """See ``contract.LogStore``."""
+        """Return whether space is low enough to compact retained slots early."""
         return self.log.is_short()
 
     @property
     def file_bytes(self) -> int:
-        """See ``contract.LogStore``; the journal's included."""
+        """The size of the log on disk, including the journal."""
         return self.log.file_bytes + (self._journal.file_bytes if self._journal is not None else 0)
 
     @property
     def free_bytes(self) -> int:
-        """See ``contract.LogStore``; the journal is written round and round, and has nothing free."""
+        """The reusable bytes in the LMDB file. The journal is a ring buffer and does not count."""
         return self.log.free_bytes
 
     def finish(self) -> None:
-        """See ``contract.LogStore``: LMDB has everything, and says so, so the next start may do without the journal."""
+        """Checkpoint and mark the journal as closed, so that the next start does not need the journal file."""
         if self._journal is not None and (self._overlay.writes or self._has_room([])):
             self._checkpoint(is_open=False)
             self._journal.close()
             self._journal = None
 
     def close(self) -> None:
-        """See ``contract.LogStore``. No other thread may be inside a call."""
+        """Close the journal and LMDB. No other thread may be using the store."""
         if self._journal is not None:
             self._journal.close()
             self._journal = None

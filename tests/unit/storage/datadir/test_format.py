@@ -7,7 +7,11 @@ from pathlib import Path
 import pytest
 
 import replog
-from replog.storage.datadir.layout import read_identity
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.storage.datadir.from_snapshot import found_cluster
+from replog.storage.datadir.inspection import verify
+from replog.storage.datadir.layout import open_directory, read_identity
 
 MEMBERS = ("n1", "n2", "n3")
 
@@ -59,3 +63,30 @@ def test_an_interrupted_formatting_is_told_from_a_folder_of_somebody_else(tmp_pa
     (tmp_path / "one" / "identity").unlink()
     with pytest.raises(replog.Refused, match="has a log and no identity: formatting was interrupted"):
         replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
+
+
+@pytest.mark.parametrize("kind", ["absent", "empty", "foreign"])
+def test_verify_does_not_advise_formatting(tmp_path: Path, kind: str) -> None:
+    path = tmp_path / "data"
+    if kind != "absent":
+        path.mkdir()
+    if kind == "foreign":
+        (path / "notes.txt").touch()
+    with pytest.raises(replog.Refused, match="is not a data directory") as raised:
+        verify(path)
+    assert "replog init" not in str(raised.value)
+    assert "empty one" not in str(raised.value)
+
+
+def test_starting_on_an_empty_directory_warns_before_it_gives_the_init_command(tmp_path: Path) -> None:
+    with pytest.raises(replog.Refused, match=r"mounted and do not run.*replog init .* --node .* --member "):
+        open_directory(tmp_path)
+
+
+def test_a_restore_into_a_used_directory_asks_for_an_empty_one(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    replog.format_directory(path, node="n1", members=["n1"], cluster="shop")
+    membership = Membership(version=1, voters=(NodeId(1),))
+    with pytest.raises(replog.Refused, match="A restore needs an empty directory") as raised:
+        found_cluster(path, node=NodeId(1), membership=membership, cluster=b"", bring_in=lambda _path: b"")
+    assert "replog serve" not in str(raised.value)

@@ -143,7 +143,7 @@ def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
     with pytest.raises(Refused, match="not formatted"):
         RejoiningDirectory(tmp_path / "absent")
     (directory / "identity").write_bytes(b"damaged")
-    with pytest.raises(Refused, match="nobody can say whose"):
+    with pytest.raises(Refused, match="the directory's node is unknown"):
         RejoiningDirectory(directory)
     (directory / "identity").unlink()
     with pytest.raises(Refused, match="identity is missing"):

@@ -18,7 +18,7 @@ from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import NODE_HEADER_BYTES, LeafShapes, PageReport, check_pages
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.lmdb_store import LmdbLogStore
-from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
+from replog.storage.log.records import CHUNK_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
 from tests.system.faults.acknowledged import LIMITS
 from tests.system.faults.directories import formatted
 
@@ -32,7 +32,7 @@ BALLOT = Ballot(1, NodeId(1))
 def file(quick_path: Path) -> bytearray:
     """A log of three slots, each of which fills two leaves."""
     folder = formatted(quick_path / "node") / LOG_FOLDER
-    value = bytes(4 * PIECE_BYTES - SLOT_HEADER_BYTES)
+    value = bytes(4 * CHUNK_BYTES - SLOT_HEADER_BYTES)
     records = tuple(AcceptedSlot(Slot(slot), BALLOT, crc32c(value), value) for slot in (1, 2, 3))
     with closing(LmdbLogStore.open(folder, None, LIMITS)) as log:
         log.recover()
@@ -57,7 +57,7 @@ def structure_of(file: bytearray) -> list[int]:
     places: list[int] = []
     for page in range(2 * PAGE_BYTES, len(file), PAGE_BYTES):
         _number, _pad, flags, lower, upper = struct.unpack_from("<QHHHH", file, page)
-        if flags == BRANCH or (flags == LEAF and PAGE_BYTES - upper > 2 * PIECE_BYTES):
+        if flags == BRANCH or (flags == LEAF and PAGE_BYTES - upper > 2 * CHUNK_BYTES):
             places += range(page, page + lower)
             for start in struct.unpack_from(f"<{(lower - HEADER_BYTES) // 2}H", file, page + HEADER_BYTES):
                 places += range(page + start, page + min(start + NODE_HEADER_BYTES + SLOT_KEY_BYTES, PAGE_BYTES))

@@ -124,7 +124,7 @@ def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_star
     assert "the identity record fails its checksum" in recover(directory).damaged_reason
     path = directory / "identity"
     path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(Damaged, match="the identity file beside it is damaged too"):
+    with pytest.raises(Damaged, match="the identity file beside it is corrupt too"):
         recover(directory)
 
 
@@ -148,7 +148,7 @@ def test_a_promise_below_an_acceptance_costs_the_vote(directory: Path) -> None:
     stale = encode_promise(Promised(Ballot(1, NodeId(1))))
     tamper(directory, lambda transaction, _slots: transaction.put(PROMISE_KEY, stale))
     recovered = recover(directory)
-    assert "stands above the promise 1.n1" in recovered.damaged_reason
+    assert "is above the promise 1.n1" in recovered.damaged_reason
     assert recovered.promise == max(record.ballot for record in recovered.accepted)
 
 

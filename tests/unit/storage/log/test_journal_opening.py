@@ -23,7 +23,7 @@ from replog.paxos.recovered_state import Recovered
 from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.journal import format
-from replog.storage.log.journal.file import JOURNAL_FILE, FileOnDisk, Journal
+from replog.storage.log.journal.file import JOURNAL_FILE, DiskJournalFile, Journal
 from replog.storage.log.journal.format import BLOCK_BYTES, SECTOR_BYTES
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.log.read_only import open_pinned_log
@@ -210,7 +210,7 @@ def test_a_damaged_record_makes_the_node_abstain_for_ever_and_what_came_before_i
     data[(covered.end + 1) * BLOCK_BYTES + 100] ^= 1  # slot 5's: slot 4 stands before it, the promise behind
     journal(directory).write_bytes(data)
     found = recovered(directory)
-    assert "of the journal is damaged" in found.damaged_reason
+    assert "of the journal is corrupt" in found.damaged_reason
     assert [record.slot for record in found.accepted] == [1, 2, 3, 4]
     assert mark(directory).covered >= covered.covered + 3
     with opened(directory) as store:
@@ -230,7 +230,7 @@ def test_a_log_that_was_set_back_under_its_journal_is_noticed_after_a_clean_stop
     with (directory / LOG_FOLDER / DATA_FILE).open("r+b") as file:  # in place: the file is the original
         file.write(before)
         file.truncate(len(before))
-    assert "the log was set back" in recovered(directory).damaged_reason
+    assert "the log was rolled back" in recovered(directory).damaged_reason
 
 
 # --- what is refused ---
@@ -297,7 +297,7 @@ def test_the_journal_of_another_node_is_refused(directory: Path, quick_path: Pat
     with opened(directory) as store:
         earlier[:BLOCK_BYTES] = format.encode_header(ring, store.identity)
     journal(directory).write_bytes(earlier)
-    assert "another one than the log was written beside" in refusal(directory)
+    assert "does not match the journal id stored in the log" in refusal(directory)
 
 
 def test_a_directory_that_was_copied_with_its_journal_is_still_a_copy(directory: Path, quick_path: Path) -> None:
@@ -321,7 +321,7 @@ def test_a_block_that_the_disk_can_not_read_is_damage_where_it_counts(
     killed(directory, 6, 10)
     pending = mark(directory).end * BLOCK_BYTES
     with failing_reads(monkeypatch, journal(directory), pending):
-        assert "of the journal is damaged" in recovered(directory).damaged_reason
+        assert "of the journal is corrupt" in recovered(directory).damaged_reason
 
 
 @contextlib.contextmanager
@@ -383,7 +383,7 @@ def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
         patch.setattr(replog.storage.log.journal.file, "write_zeros", full)
         with opened(directory) as store:
             store.recover()
-            assert "no room" in store.lack
+            assert "the disk is full" in store.lack
             write(store, 1, 2)
             assert os.listdir(directory / LOG_FOLDER).count(JOURNAL_FILE) == 0
             assert [name for name in os.listdir(directory / LOG_FOLDER) if "partial" in name] == []
@@ -401,7 +401,7 @@ def test_nothing_that_the_log_does_not_cover_is_ever_written_over(directory: Pat
         store.recover()
         write(store, 1)
     ring = format.Ring(mark(directory).id, RING_BYTES)
-    careless = Journal(FileOnDisk(journal(directory)), ring, mark(directory))
+    careless = Journal(DiskJournalFile(journal(directory)), ring, mark(directory))
 
     def write_on(count: int) -> None:
         for _number in range(count):

@@ -19,7 +19,7 @@ from replog.storage.datadir.layout import LOG_FOLDER
 from replog.storage.log.journal import format
 from replog.storage.log.journal.file import JOURNAL_FILE
 from replog.storage.log.journal.format import BLOCK_BYTES
-from replog.storage.log.journal.recovery import Opened, judge_journal
+from replog.storage.log.journal.recovery import OpenedJournal, inspect_journal
 from replog.storage.log.read_only import open_pinned_log
 from tests.system.faults.acknowledged import RING_BYTES, ballot_of, record_of
 from tests.system.faults.directories import ROOT, formatted, workload
@@ -68,7 +68,7 @@ def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> No
     journal(directory).write_bytes(data)
     (finding,) = verify(directory).findings
     assert finding.place == f"{LOG_FOLDER}/{JOURNAL_FILE}"
-    assert "is damaged" in finding.problem
+    assert "is corrupt" in finding.problem
     assert "without a vote" in finding.consequence
     assert inspect(directory).log.problems == (finding.problem,)
     journal(directory).unlink()
@@ -105,12 +105,12 @@ def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch
     half[mark(directory).end * BLOCK_BYTES + 100] ^= 1
     journal(directory).write_bytes(half)
 
-    def and_the_writer_goes_on(*asked: Any) -> Opened:
-        found = judge_journal(*asked)
+    def and_the_writer_goes_on(*asked: Any) -> OpenedJournal:
+        found = inspect_journal(*asked)
         journal(directory).write_bytes(whole)
         return found
 
-    monkeypatch.setattr("replog.storage.log.read_only.judge_journal", and_the_writer_goes_on)
+    monkeypatch.setattr("replog.storage.log.read_only.inspect_journal", and_the_writer_goes_on)
     with open_pinned_log(directory / LOG_FOLDER) as log:
         assert (log.journal.damage, bool(log.journal.groups)) == ("", True)
 

@@ -35,7 +35,7 @@ from replog.storage.log.journal.format import (
     encode_body,
     encode_header,
 )
-from replog.storage.log.journal.recovery import Anchor, Found, check_anchor, read_records
+from replog.storage.log.journal.recovery import Anchor, JournalContents, check_anchor, read_records
 from replog.storage.log.records import JournalMark
 
 RING = Ring(b"journal of tests", 64 * 1024)
@@ -86,7 +86,7 @@ class Written:
         self.sequence += 1
         self.mark = JournalMark(self.ring.id, self.sequence, self.end, self.last, is_open=True)
 
-    def found(self) -> Found:
+    def found(self) -> JournalContents:
         return read_records(self.ring, bytes(self.data), self.mark)
 
 
@@ -117,7 +117,7 @@ def test_what_was_written_is_found(size: int) -> None:
     for _count in range(3):
         written.append(size)
     found = written.found()
-    assert found == Found(written.bodies, 3, written.end, 4, "")
+    assert found == JournalContents(written.bodies, 3, written.end, 4, "")
 
 
 def test_records_go_round_the_ring_and_are_found_over_its_end() -> None:
@@ -180,7 +180,7 @@ def _torn_case(ground: str, size: int) -> tuple[Written, int, bytes, bytes]:
     return written, place, new, bytes(written.data[place : place + len(new)])
 
 
-def _with_sectors(written: Written, place: int, sectors: list[bytes]) -> Found:
+def _with_sectors(written: Written, place: int, sectors: list[bytes]) -> JournalContents:
     data = bytearray(written.data)
     data[place : place + SECTOR_BYTES * len(sectors)] = b"".join(sectors)
     return read_records(written.ring, bytes(data), written.mark)
@@ -286,7 +286,7 @@ def test_a_last_record_whose_length_has_grown_is_not_taken_for_torn() -> None:
     length, *checksums = HEAD.unpack_from(written.data, place)
     assert RING.takes(length ^ BLOCK_BYTES)
     HEAD.pack_into(written.data, place, length ^ BLOCK_BYTES, *checksums)
-    assert written.found().damage == "the head of record 1 of the journal is damaged"
+    assert written.found().damage == "the head of record 1 of the journal is corrupt"
 
 
 def test_a_flipped_bit_elsewhere_changes_nothing_but_at_the_place_of_the_next_record() -> None:
@@ -318,7 +318,7 @@ def test_a_record_that_is_gone_while_a_later_one_stands_is_damage(lost: int) -> 
     for left in (before[start:end], bytes(BLOCK_BYTES), whole[:SECTOR_BYTES] + before[start + SECTOR_BYTES : end]):
         written.data[start:end] = left
         found = written.found()
-        assert "stands behind it" in found.damage
+        assert "follows it" in found.damage
         assert found.bodies == written.bodies[: lost - 1]
         assert found.used_through > written.sequence - 1
 

@@ -133,7 +133,7 @@ def test_an_absent_or_empty_directory_is_not_formatted(tmp_path: Path) -> None:
         text = refusal(path, Refused)
         assert f"{path} is not formatted" in text
         assert f"replog init {path}" in text
-        assert "is its disk mounted?" in text
+        assert "check that its disk is mounted and do not run" in text
 
 
 def test_a_directory_of_something_else_is_none(tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ def test_a_directory_of_something_else_is_none(tmp_path: Path) -> None:
 def test_a_file_is_no_directory(tmp_path: Path) -> None:
     """It is said so, and nothing of it is read."""
     (tmp_path / "file").write_text("x")
-    with pytest.raises(Refused, match="file is no directory; name the one that `replog init` formatted"):
+    with pytest.raises(Refused, match="file is not a directory; specify the node.s data directory"):
         open_directory(tmp_path / "file")
 
 
@@ -271,7 +271,7 @@ def test_an_older_copy_over_the_log_alone_is_never_trusted(directory: Path, tmp_
     assert live(directory, 2) == ""
     put_over(directory / LOG_FOLDER, tmp_path / "copy")
     for _ in range(3):
-        assert "the log was set back" in live(directory, 3)
+        assert "the log was rolled back" in live(directory, 3)
 
 
 @pytest.mark.parametrize("is_journaled", [True, False])
@@ -286,7 +286,7 @@ def test_an_older_copy_over_the_log_of_a_killed_node_is_never_trusted(
         be_killed(directory, promise, is_journaled=is_journaled)
         shutil.copytree(directory / LOG_FOLDER, newest)
         put_over(directory / LOG_FOLDER, older)
-        assert "the log was set back" in live(directory)
+        assert "the log was rolled back" in live(directory)
         put_over(directory / LOG_FOLDER, newest)
 
 
@@ -346,7 +346,7 @@ def test_a_log_that_is_gone_is_not_begun_afresh(directory: Path) -> None:
     (directory / LOG_FOLDER / DATA_FILE).unlink()
     text = refusal(directory, StorageError)
     assert str(directory / LOG_FOLDER / DATA_FILE) in text
-    assert "never starts afresh" in text
+    assert "never starts with an empty log" in text
 
 
 @pytest.mark.parametrize("size", [0, 100, 4096, 3 * 4096, 6 * 4096])
@@ -354,8 +354,8 @@ def test_a_truncated_log_is_refused_before_it_is_mapped(directory: Path, size: i
     """LMDB would be killed by a file that is too short; the check says so instead."""
     os.truncate(directory / LOG_FOLDER / DATA_FILE, size)
     text = refusal(directory, Damaged)
-    assert f"{directory / LOG_FOLDER / DATA_FILE} is damaged" in text
-    assert "truncated" in text or "not what its number says" in text
+    assert f"{directory / LOG_FOLDER / DATA_FILE} is corrupt" in text
+    assert "truncated" in text or "wrong page number" in text
     assert "replace a dead node" in text
 
 

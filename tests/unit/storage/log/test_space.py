@@ -33,7 +33,7 @@ from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import PageReport, check_pages
 from replog.storage.log.environment import LOG_LAYOUT
 from replog.storage.log.journal.store import JournaledLogStore
-from replog.storage.log.records import PIECE_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
+from replog.storage.log.records import CHUNK_BYTES, SLOT_HEADER_BYTES, SLOT_KEY_BYTES
 from replog.storage.log.space import MIB, PATH_BYTES, LogLimits
 from replog.storage.log.writer import LogWriter
 from tests.system.faults.acknowledged import CLUSTER, MEMBERSHIP, NODE
@@ -79,7 +79,7 @@ def pages_for(slots: int, value_bytes: int) -> int:
 
 
 def pieces_of(value_bytes: int) -> int:
-    return -(-(SLOT_HEADER_BYTES + value_bytes) // PIECE_BYTES)
+    return -(-(SLOT_HEADER_BYTES + value_bytes) // CHUNK_BYTES)
 
 
 def pages_bound(retained_slots: int, value_bytes: int, group_slots: int, drop_slots: int) -> int:
@@ -236,7 +236,9 @@ def test_a_disk_without_room_for_a_new_directory_is_called_full(quick_path: Path
             else:
                 break
             assert not left
-    assert told == {("its disk has no room. Make some, then do the same again.", "")}  # nothing goes on by itself here
+    assert told == {
+        ("its disk is full. Free some space, then run the command again.", "")
+    }  # nothing goes on by itself here
     assert 100 < size_kib < 300
 
 
@@ -246,7 +248,7 @@ def test_a_state_that_finds_no_room_in_a_new_directory_is_refused(tmp_path: Path
     def full(_folder: Path) -> bytes:
         raise StorageFull("it goes on by itself")
 
-    with pytest.raises(Refused, match="has no room"):
+    with pytest.raises(Refused, match="disk is full"):
         found_cluster(tmp_path / "node", node=NODE, membership=MEMBERSHIP, cluster=b"", bring_in=full)
 
 

@@ -22,7 +22,7 @@ import pytest
 
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import Slot
-from replog.storage.lmdb.environment import held_folder, put_in_place
+from replog.storage.lmdb.environment import locked_directory, put_in_place
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import snapshot_beside
 from tests.unit.storage.log.test_space import small_disk
@@ -82,7 +82,7 @@ def test_a_truncated_file_is_damage(path: Path) -> None:
     data = (path / "data.mdb").read_bytes()
     for size in (len(data) // 8, 8192, 4096, 100, 0):
         (path / "data.mdb").write_bytes(data[:size])
-        with pytest.raises(Damaged, match=r"data\.mdb is damaged.*truncated.*other nodes"):
+        with pytest.raises(Damaged, match=r"data\.mdb is corrupt.*truncated.*other nodes"):
             open_store(path)
 
 
@@ -301,10 +301,10 @@ def test_a_failed_flush_is_the_last_one(path: Path) -> None:
     store.write({b"a": b"1"})
     assert store.begin_flush(Slot(2))
     for _attempt in range(2):
-        with pytest.raises(StorageError, match=r"data\.mdb: a write failed.*must end"):
+        with pytest.raises(StorageError, match=r"data\.mdb: a write failed.*must exit"):
             store.flush()
     for refused in (store.open_snapshot, lambda: store.begin_install(b"i" * 16)):
-        with pytest.raises(StorageError, match="must end"):
+        with pytest.raises(StorageError, match="must exit"):
             refused()
     assert store.get(b"a") == b"1"
     assert store.durable_through == 1
@@ -788,7 +788,7 @@ def test_who_was_stopped_as_he_began_to_look_keeps_no_node_waiting(path: Path, t
     """It goes on after half a second."""
     store, sender = open_store(path), open_store(tmp_path / "sender")
     fill(sender, 10, 5)
-    with held_folder(path, fcntl.LOCK_SH):
+    with locked_directory(path, fcntl.LOCK_SH):
         transfer(sender.open_snapshot(), store)
         store.finish_install(Slot(5))
     assert contents(store) == contents(sender)

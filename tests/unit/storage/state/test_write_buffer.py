@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.storage.state.write_buffer import Emptied, Generation
+from replog.storage.state.write_buffer import EmptyRanges, Generation
 
 
 class Key(bytes):
@@ -41,7 +41,7 @@ def test_an_error_in_the_middle_leaves_the_order_as_it_was(old_count: int) -> No
 @given(steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.integers(1, 9))))
 def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, int, int]]) -> None:
     """From either end, and never behind a row, however stretches join and rows part them."""
-    emptied, empty = Emptied(), set[int]()
+    emptied, empty = EmptyRanges(), set[int]()
     for is_put, first, count in steps:
         if is_put:
             emptied.put(b"%02d" % first)
@@ -59,7 +59,7 @@ def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, 
 
 def test_rows_put_into_an_emptied_range_forget_it_in_the_end() -> None:
     """It saves the time to pass over deleted rows; a table that is filled again must not cost more than that."""
-    emptied = Emptied()
+    emptied = EmptyRanges()
     emptied.add(b"", None)
     lengths = []
     for number in range(60_000):

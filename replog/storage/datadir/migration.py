@@ -65,7 +65,7 @@ def is_first_release(path: Path) -> bool:
     """Return whether the directory ``path`` still needs the migration. Only reads; False if it cannot be read."""
     try:
         version = format_of((path / IDENTITY_KEY.decode()).read_bytes())
-        if version is None:  # the file is damaged, and the log has a copy
+        if version is None:  # the file is corrupt, and the log has a copy
             with open_pinned_log(path / "log") as log:
                 version = format_of(log.identity_record())
     except (OSError, StorageError):
@@ -93,7 +93,7 @@ def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
 
     Raises:
         Lacking: The disk is full, or the process lacks another resource.
-        StorageError: The log or the state is damaged, or the disk failed.
+        StorageError: The log or the state is corrupt, or the disk failed.
     """
     try:
         settle(log_path / DATA_FILE, is_lmdb=True)

@@ -292,7 +292,7 @@ def has_older_format(identity: bytes | memoryview | None) -> bool:
 
 
 def format_of(identity: bytes | memoryview | None) -> int | None:
-    """Return the format version in an identity record; None if the record is damaged."""
+    """Return the format version in an identity record; None if the record is corrupt."""
     try:
         return _decode(IDENTITY_KEY, identity, _StoredIdentity).format_version
     except Damaged:

@@ -123,7 +123,7 @@ async def test_there_is_a_way_back_where_every_journal_was_torn_within_a_sector(
     for directory in directories:
         tear_within_a_sector(directory)
         with closing(open_directory(directory)) as held, closing(held.open_log()) as log:
-            assert "of the journal is damaged" in log.recover().damaged_reason
+            assert "of the journal is corrupt" in log.recover().damaged_reason
     plan = make_plan(directories)
     recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
     assert ran(quick_path / "new", acknowledged) == acknowledged.keys()

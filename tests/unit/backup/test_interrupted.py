@@ -40,7 +40,7 @@ def test_a_restore_that_is_killed_anywhere(quick_path: Path) -> None:
         refusal = refusal_of(directory)
         if not refusal:
             break
-        assert re.search("the command that restored it again|is not formatted", refusal)
+        assert re.search("run the same restore command again|is not formatted", refusal)
         steps += 1
     assert steps > 15
     assert not refusal_of(directory)

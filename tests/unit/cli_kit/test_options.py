@@ -84,5 +84,5 @@ def test_every_number_of_a_command_line_is_read_by_a_reader_of_ours(command: Cal
 
 def test_a_name_of_a_cluster_that_is_no_text_is_refused() -> None:
     """It would have another id wherever it is typed in another encoding."""
-    with pytest.raises(ConfigError, match="no valid Unicode"):
+    with pytest.raises(ConfigError, match="not valid Unicode"):
         cluster_bytes("a\udcff")

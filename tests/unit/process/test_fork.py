@@ -156,7 +156,7 @@ def test_who_really_holds_the_lock_is_named(tmp_path: Path) -> None:
     taker = subprocess.Popen([sys.executable, "-c", code, str(tmp_path)], stdout=subprocess.PIPE, text=True)
     heir = int(taker.communicate(timeout=DEADLINE_S)[0])
     try:
-        with pytest.raises(Refused, match=f"id {heir}, which has it from process {taker.pid} that is gone"):
+        with pytest.raises(Refused, match=f"id {heir}, which inherited it from exited process {taker.pid}"):
             DirectoryLock(tmp_path)
         assert holder_of(tmp_path) == str(heir)
     finally:

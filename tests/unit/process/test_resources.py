@@ -167,7 +167,7 @@ def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) ->
             refusal = peers.refusal_of(NodeId(2), b"2" * 16)
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-        assert "make room" in said(raised.value)
+        assert "free some space" in said(raised.value)
         assert "can't be remembered at this moment" in refusal
         opened().close()
 
@@ -189,7 +189,7 @@ def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk
                     opened()
             finally:
                 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-            assert "make room" in said(raised.value)
+            assert "free some space" in said(raised.value)
             opened().close()
 
 
@@ -266,7 +266,7 @@ def test_a_flush_waits_for_address_space(tmp_path: Path, monkeypatch: pytest.Mon
     store.begin_flush(Slot(1))
     with monkeypatch.context() as short:
         short.setattr(environment.mmap, "mmap", lambda *_, **__: lacking_memory())
-        with pytest.raises(AddressSpaceFull, match="no room for a map"):
+        with pytest.raises(AddressSpaceFull, match="no address space for a map"):
             store.flush()
         assert store.get_record(b"absent") is None
     store.flush()
@@ -348,7 +348,7 @@ def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pyte
     create_log(path, Identity(bytes(16), NodeId(1), bytes(16), MEMBERSHIP))
     env = open_environment(path, 2**24)
     others = [env.begin() for _ in range(4)]
-    with pytest.raises(Lacking, match="others read it"):
+    with pytest.raises(Lacking, match="reader slots are in use"):
         begin_reading(env)
     monkeypatch.setattr(environment.time, "sleep", lambda _seconds: others.pop().abort())
     begin_reading(env).abort()

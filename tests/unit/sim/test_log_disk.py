@@ -93,9 +93,9 @@ def test_a_flipped_bit_of_what_waits_costs_the_vote_and_what_stands_behind_it(se
     store.write([write(4)])
     disk.damage(Slot(damaged))
     recovered = disk.open(is_journaled=True, clock=lambda: 0.0).recover()
-    assert "of the journal is damaged" in recovered.damaged_reason
+    assert "of the journal is corrupt" in recovered.damaged_reason
     assert [record.slot for record in recovered.accepted] == list(range(1, damaged))
-    assert "of the journal is damaged" in opened(disk).recover().damaged_reason
+    assert "of the journal is corrupt" in opened(disk).recover().damaged_reason
 
 
 def test_a_damaged_promise_is_one_in_the_journal_if_it_waits_there() -> None:
@@ -133,4 +133,4 @@ def test_a_journal_that_finds_no_room_is_done_without() -> None:
     """And said so."""
     disk = disk_of(0)
     disk.log.slots_free = 0
-    assert "no room" in opened(disk).lack
+    assert "the disk is full" in opened(disk).lack

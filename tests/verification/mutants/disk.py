@@ -59,14 +59,14 @@ MUTANTS = (
     _mutant(
         "a floor is installed in front of what waits",
         JOURNALED,
-        '        """See ``LmdbLogStore.install_floor``; what waits goes first (J17)."""\n        self.checkpoint()\n',
-        '        """See ``LmdbLogStore.install_floor``; what waits goes first (J17)."""\n',
+        '``LmdbLogStore.install_floor``."""\n        self.checkpoint()\n',
+        '``LmdbLogStore.install_floor``."""\n',
     ),
     _mutant(
         "slots go in front of what waits",
         JOURNALED,
-        '        """See ``LmdbLogStore.compact``; what waits goes first (J17)."""\n        self.checkpoint()\n',
-        '        """See ``LmdbLogStore.compact``; what waits goes first (J17)."""\n',
+        '``LmdbLogStore.compact``."""\n        self.checkpoint()\n',
+        '``LmdbLogStore.compact``."""\n',
     ),
     _mutant(
         "a large group goes in front of what waits",
@@ -106,7 +106,7 @@ MUTANTS = (
     _mutant(
         "what is damaged in the journal is taken for its end",
         READING,
-        '        return f"{name} is damaged"\n',
+        '        return f"{name} is corrupt"\n',
         '        return ""\n',
     ),
     _mutant(

@@ -84,9 +84,9 @@ MUTANTS = (
     _mutant(
         "two writes are in flight",
         "storage/log/writer.py",
-        "        if not self._in_turn.acquire(blocking=False):\n"
+        "        if not self._write_lock.acquire(blocking=False):\n"
         "            return False  # a checkpoint is under way\n",
-        "        self._in_turn.acquire(blocking=False)\n",
+        "        self._write_lock.acquire(blocking=False)\n",
     ),
     _mutant(
         "a promise is not journaled",
@@ -97,8 +97,8 @@ MUTANTS = (
     _mutant(
         "what is below the floor comes back",
         "storage/log/write_batch.py",
-        "    return Joined(_newest_above(floor, writes),",
-        "    return Joined(_newest_above(BEFORE_LOG, writes),",
+        "    return MergedWrites(_newest_above(floor, writes),",
+        "    return MergedWrites(_newest_above(BEFORE_LOG, writes),",
     ),
     _mutant(
         "what is below the floor is shown",
@@ -130,13 +130,13 @@ MUTANTS = (
     _mutant(
         "the format is not raised",
         "storage/log/environment.py",
-        "        if is_of_format_before(stored):\n",
+        "        if has_older_format(stored):\n",
         "        if False:\n",
     ),
     _mutant(
         "the file of identity does not follow",
         "storage/datadir/layout.py",
-        "        if is_of_format_before((path / IDENTITY_FILE).read_bytes()):\n",
+        "        if has_older_format((path / IDENTITY_FILE).read_bytes()):\n",
         "        if False:\n",
     ),
     _mutant(
@@ -149,10 +149,10 @@ MUTANTS = (
     _mutant(
         "a damaged head is an end",
         READING,
-        '            return f"the head of {name} is damaged"\n',
+        '            return f"the head of {name} is corrupt"\n',
         '            return ""\n',
     ),
-    _mutant("a damaged record is an end", READING, '        return f"{name} is damaged"\n', '        return ""\n'),
+    _mutant("a damaged record is an end", READING, '        return f"{name} is corrupt"\n', '        return ""\n'),
     _mutant(
         "a torn record is damage",
         READING,
@@ -186,8 +186,8 @@ MUTANTS = (
     _mutant(
         "what waits is dropped with old slots",
         JOURNALED,
-        '(J17)."""\n        self.checkpoint()\n        compacted_through',
-        '(J17)."""\n        compacted_through',
+        'compact``."""\n        self.checkpoint()\n        compacted_through',
+        'compact``."""\n        compacted_through',
     ),
     _mutant(
         "a lone write is checkpointed at once",

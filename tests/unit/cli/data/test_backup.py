@@ -34,7 +34,7 @@ def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
     fields = replog("backup", "inspect", backup, "--json").fields
     assert (fields["slot"], fields["node"], fields["is_compared"]) == (4, "n2", True)
     done = replog("backup", "inspect", __file__)
-    assert (done.code, "is no backup" in done.err) == (4, True)
+    assert (done.code, "is not a replog backup" in done.err) == (4, True)
     done = replog("restore", backup.parent, backup.parent / "new")
     assert (done.code, f"error: {backup.parent}: Is a directory" in done.err) == (2, True)
 
@@ -95,7 +95,7 @@ def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, qui
     (directory / "founding").touch()
     (directory / "state" / "data.mdb").write_bytes(b"half")
     done = replog("inspect", directory)
-    assert (done.code, "give the command that restored it again" in done.err) == (4, True)
+    assert (done.code, "run the same restore command again" in done.err) == (4, True)
     words = ["restore", backup, directory, "--member", "n1=127.0.0.1:7101", "--json"]
     assert replog(*words).fields["slot"] == 4
     assert sorted(path.name for path in directory.iterdir()) == ["identity", "log", "origin", "state"]

@@ -133,7 +133,8 @@ def test_what_is_no_data_directory_is_refused(replog: Replog, tmp_path: Path, co
     """The code says refused, the text says what to do."""
     done = replog(command, tmp_path / "absent")
     assert done.code == 4
-    assert "is not formatted; run `replog init" in done.err.replace("\n", " ")
+    assert "is not a data directory" in " ".join(done.err.split())
+    assert "replog init" not in done.err
 
 
 # --- verify ---
@@ -211,7 +212,7 @@ def test_verify_finds_a_state_that_the_log_no_longer_reaches(replog: Replog, dir
     store.close()
     held.close()
     ((problem, _consequence),) = findings(replog, directory)
-    assert "stands at slot 20 and the log begins after slot 25" in problem
+    assert "is at slot 20 and the log begins after slot 25" in problem
 
 
 # --- beside a running node ---

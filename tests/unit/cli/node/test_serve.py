@@ -154,7 +154,8 @@ def test_an_unformatted_directory_is_refused_with_the_hint(file: Path) -> None:
     code, stderr = refused("--config", file)
     data = file.parent / "data"
     assert code == 3  # its disk may not be mounted yet
-    assert f"{data} is not formatted; run `replog init {data}` once, then start the node." in stderr
+    assert f"{data} is not formatted. If this node has run before, check that its disk is mounted" in stderr
+    assert f"run `replog init {data} --node NODE --cluster NAME --member NODE=HOST:PORT ...` once" in stderr
     assert not data.exists()
     data.mkdir()
     (data / "something").touch()

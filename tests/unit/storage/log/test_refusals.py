@@ -145,7 +145,7 @@ def test_a_directory_of_something_else_is_none(tmp_path: Path) -> None:
 def test_a_file_is_no_directory(tmp_path: Path) -> None:
     """It is said so, and nothing of it is read."""
     (tmp_path / "file").write_text("x")
-    with pytest.raises(Refused, match="file is not a directory; specify the node.s data directory"):
+    with pytest.raises(Refused, match="file is not a directory; specify the node's data directory"):
         open_directory(tmp_path / "file")
 
 

@@ -1,9 +1,7 @@
-"""The deterministic simulator: a whole cluster, its network, disks, clocks, clients and faults, decided by one seed.
+"""A deterministic simulator in which one seed decides a cluster's network, disks, clocks, clients and faults.
 
-It drives the real core, the real Applier and real sessions. Users run their own state machine in it: write a
-``Workload`` and call ``run_seeds``.
-
-Never: touch anything real.
+It runs the production consensus core, ``Applier`` and client sessions, with no real sockets, disks or clocks. To test
+your own state machine, write a ``Workload`` and call ``run_seeds``.
 """
 
 from .runner import SeedResult, SimulationReport, replay, run_seed, run_seeds

@@ -1,15 +1,11 @@
-"""A log in memory that can be damaged and made to fail.
+"""The simulated disk of one node: an in-memory log and the bytes of its write-ahead journal.
 
-``write`` is the moment a transaction becomes durable. Damage is done to records that are durable: their content is
-gone, and the store finds out by their checksums, as the real one does. ``log_disk`` puts a journal in front of it.
+The production ``JournaledLogStore`` runs on top of both, and their content survives a crash. A crash can occur before
+any step of a write, or tear a journal write. Corruption flips bits in durable records, and the store detects it through
+checksums, as in production.
 
-The disk under one simulated node's log: a log in memory, the bytes of a journal in front of it, and no process.
-
-The store that production runs is opened over both. A crash leaves what is here; it can fall before any step of a write,
-and in the middle of the journal's. By what is durable in log and journal together the checkers judge what the node
-says and what it finds when it starts again.
-
-Never: ask the store what is durable.
+``SimDisk`` tracks what is durable in the log and the journal together, independently of the store under test. The
+checkers compare a node's messages and recovered state with that record.
 """
 
 from __future__ import annotations
@@ -48,23 +44,23 @@ from replog.storage.log.records import JournalMark
 
 
 class SimLogStore(MemoryLogStore):
-    """A log in memory that can be damaged and made to fail."""
+    """An in-memory log store that supports injected corruption and write failures."""
 
     def __init__(self, cluster: bytes, node: NodeId, incarnation: bytes, membership: Membership) -> None:
         super().__init__(Identity(cluster, node, incarnation, membership))
         self.damaged: set[Slot] = set()
-        """What was damaged and not written again since: for whoever does the damage, the store never looks."""
+        """The slots that were corrupted and not rewritten since. Only the simulator reads this, never the store."""
         self._is_promise_damaged = False
         self._is_failing = False
 
     def recover(self) -> Recovered:
-        """See ``log.contract.LogStore``."""
+        """Implement ``LogStore.recover``, marking the log as untrusted if its promise is corrupt."""
         if self._is_promise_damaged:
             self.distrust_if("the promise record is damaged")
         return super().recover()
 
     def write(self, writes: list[LogWrite]) -> None:
-        """See ``log.contract.LogStore``."""
+        """Implement ``LogStore.write``, failing if ``fail_next_write`` was called."""
         if self._is_failing:
             raise StorageError("the simulated disk failed a write; the node must end")
         super().write(writes)
@@ -79,10 +75,10 @@ class SimLogStore(MemoryLogStore):
         super()._drop(through)
         self.damaged = {slot for slot in self.damaged if slot > through}
 
-    # --- what a simulation does to a disk ---
+    # --- fault injection ---
 
     def is_intact(self, slot: Slot) -> bool:
-        """Whether ``slot`` is here, undamaged, and known chosen: so that it can be taught."""
+        """Return whether ``slot`` is stored, uncorrupted and known to be chosen, so it can be used for catch-up."""
         return slot <= self.chosen_through and slot in self.slots and slot not in self.damaged
 
     def damage(self, slot: Slot) -> None:
@@ -92,13 +88,13 @@ class SimLogStore(MemoryLogStore):
             self.slots[slot] = _flipped(self.slots[slot])
 
     def undamage(self, slot: Slot) -> None:
-        """Take ``damage`` back."""
+        """Undo ``damage`` for ``slot``."""
         if slot in self.damaged:
             self.damaged.discard(slot)
             self.slots[slot] = _flipped(self.slots[slot])
 
     def damage_promise(self) -> None:
-        """Flip a bit in the promise: what was promised is gone, and the node can't know it."""
+        """Corrupt the promise record, so that the node cannot recover the ballot that it promised."""
         self.promise = BALLOT_ZERO
         self._is_promise_damaged = True
 
@@ -106,31 +102,30 @@ class SimLogStore(MemoryLogStore):
         self._is_failing = True
 
     def replace(self) -> None:
-        """The process was restarted after a failed write: the device works again."""
+        """Clear the injected write failure, as when the process restarts on a working device."""
         self._is_failing = False
 
 
 def _flipped(record: AcceptedSlot) -> AcceptedSlot:
-    """``record`` with one bit of its value changed, or of the checksum of an empty one; twice is not at all."""
+    """Return ``record`` with one bit flipped in its value, or in its checksum if it is empty. Two flips cancel out."""
     if not record.value:
         return msgspec.structs.replace(record, crc=record.crc ^ 1)
     return msgspec.structs.replace(record, value=bytes([record.value[0] ^ 1]) + record.value[1:])
 
 
 JOURNAL_BYTES_SMALL = 2**16
-"""A ring of this size takes records of two blocks; every other one makes a checkpoint due."""
+"""A journal size that allows records of two blocks and needs a checkpoint after every second record."""
 JOURNAL_BYTES_LARGE = 2**18
-NO_ROOM_RATE = 0.05
-"""Journals that can't be made, for want of room."""
+NO_SPACE_RATE = 0.05
+"""The probability that creating a journal fails for lack of disk space."""
 
 
 class SimDisk(SimLogStore):
-    """What is durable, wherever: in the log, and over it what only the journal has.
+    """One node's disk. Its inherited attributes show the durable data: the log, overlaid with the journal.
 
-    Parameters
-    ----------
-    random: where a write is torn, and which bit flips.
-    journal_bytes: size of the journal's ring, if there comes to be one.
+    Args:
+        random: Decides where writes are torn and which bits flip.
+        journal_bytes: The size of the journal's ring buffer, if a journal is created.
     """
 
     def __init__(
@@ -147,26 +142,26 @@ class SimDisk(SimLogStore):
         self.random = random
         self.log = _Log(self)
         self.file = _JournalFile(self, journal_bytes)
-        self.has_struck = False
-        """Whether a step has failed or was cut, since ``replace``."""
+        self.has_failed = False
+        """Whether a write step has failed or lost power since the last call to ``replace``."""
         self.is_set_back = False
-        """Whether an older copy has taken the place of what was here."""
+        """Whether the disk was rolled back to an older copy."""
         self._durable: list[LogWrite] = []
         self._steps_left = math.inf
 
     def open(self, *, is_journaled: bool, clock: Callable[[], float]) -> JournaledLogStore:
-        """The log as a starting process finds it. Raises ``StorageError``."""
+        """Open the log store as a starting process does. Raise ``StorageError`` if the disk fails."""
         self.log.begin_anew()
         return JournaledLogStore(self.log, self.file, is_wanted=is_journaled, clock=clock)
 
     def emptied(self, incarnation: bytes) -> SimDisk:
-        """A disk of the same size for the same node, formatted as ``incarnation``."""
+        """Return an empty disk of the same size for the same node, formatted as ``incarnation``."""
         cluster, membership = self.identity.cluster, self.identity.membership
         size = self.file.size_bytes
         return SimDisk(cluster, self.identity.node, incarnation, membership, random=self.random, journal_bytes=size)
 
     def follow_log(self) -> None:
-        """A process has taken over what was here: all of it is in the log."""
+        """Reset the record of durable data to the log's content, after a process has replayed the journal."""
         log = self.log
         self.promise, self.membership, self.distrust = log.promise, log.membership, log.distrust
         self.slots, self.damaged = dict(log.slots), set(log.damaged)
@@ -174,56 +169,56 @@ class SimDisk(SimLogStore):
         self._durable.clear()
 
     def take_durable(self) -> list[LogWrite]:
-        """What became durable since this was asked last, in order."""
+        """Return the writes that became durable since the previous call, in order."""
         durable, self._durable = self._durable, []
         return durable
 
     # --- the steps of a write ---
 
     def cut_after(self, steps: float) -> None:
-        """So many more steps are made, then the power is gone: the next one is not, or only a part of it."""
+        """Lose power after ``steps`` more write steps. The step after those is lost or torn."""
         self._steps_left = steps
 
     def step(self) -> None:
-        """Before anything becomes durable. Raises ``StorageError``: it does not."""
+        """Begin one durable write step. Raise ``StorageError`` if the disk has failed or lost power."""
         if self._is_failing or self._steps_left <= 0:
-            self.has_struck = True
+            self.has_failed = True
             raise StorageError("the simulated disk failed a write; the node must end")
         self._steps_left -= 1
 
     def power_on(self) -> None:
-        """The power is back; a device that failed was restarted with it."""
+        """Restore power, and clear a write failure that has already occurred."""
         self._steps_left = math.inf
-        if self.has_struck:
+        if self.has_failed:
             self.replace()
 
     def replace(self) -> None:
-        """See ``SimLogStore``."""
+        """Clear the injected write failure and ``has_failed``."""
         super().replace()
-        self.has_struck = False
+        self.has_failed = False
 
     def on_durable(self, writes: list[LogWrite]) -> None:
-        """These are, in log or journal."""
+        """Record that ``writes`` are durable in the log or the journal."""
         self._apply(writes)
         self._durable += writes
 
     def on_dropped(self, through: Slot, membership: Membership) -> None:
-        """The log has let go of everything up to ``through``."""
+        """Record that the log was compacted up to and including ``through``."""
         self._drop(through)
         self._follow(membership)
 
-    # --- what a simulation does to it ---
+    # --- fault injection ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """By hand, while no process runs: it is in the log."""
+        """Write directly to the log, bypassing the journal. Call this only while the process is down."""
         self.log.write(writes)
 
     def is_repairable(self, slot: Slot) -> bool:
-        """Whether the log has it intact, knows it chosen, and nothing waits in the journal to be put over it."""
+        """Return whether the log holds ``slot`` intact and chosen, with no newer record for it in the journal."""
         return self.is_intact(slot) and slot <= self.log.chosen_through and slot not in self.file.slots
 
     def damage(self, slot: Slot) -> None:
-        """Flip a bit of its newest record, in the log, or while no process runs in the journal."""
+        """Flip a bit in the newest record of ``slot``. If that is in the journal, the process must be down."""
         place = self.file.slots.get(slot)
         if place is None:
             self.log.damage(slot)
@@ -232,12 +227,12 @@ class SimDisk(SimLogStore):
             self.file.damage(place)
 
     def undamage(self, slot: Slot) -> None:
-        """Take ``damage`` of a record in the log back."""
+        """Undo ``damage`` for a record in the log."""
         self.log.undamage(slot)
         super().undamage(slot)
 
     def damage_promise(self) -> None:
-        """Flip a bit of the newest one, as in ``damage``."""
+        """Corrupt the newest promise record, in the log or in the journal."""
         if self.file.promise is None:
             self.log.damage_promise()
             super().damage_promise()
@@ -246,17 +241,17 @@ class SimDisk(SimLogStore):
 
 
 class _Log(SimLogStore):
-    """The log behind the journal: a step a transaction, and room only for so much."""
+    """The log behind the journal. Each transaction is one write step, and free space can be limited."""
 
     def __init__(self, disk: SimDisk) -> None:
         identity: Identity = disk.identity
         super().__init__(identity.cluster, identity.node, identity.incarnation, identity.membership)
         self._disk = disk
         self.slots_free = math.inf
-        """So many more records find room; what goes makes some."""
+        """The number of additional records that fit on the disk. Compaction increases it."""
 
     def reserve(self, records: list[AcceptedSlot], *, append_above: Slot) -> bool:
-        """See ``log.journal_contract.LogBehind``; what was reserved is not given back."""
+        """Reserve space for ``records`` and return whether they fit. Reservations are never released."""
         self.failure.refuse()
         if self.slots_free < max(1, len(records)):
             return False
@@ -264,13 +259,13 @@ class _Log(SimLogStore):
         return True
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """See ``log.journal_contract.LogBehind``."""
+        """Checkpoint journaled writes into the log in one write step."""
         self._step()
         super().commit(writes, mark)
         self._disk.file.on_covered()
 
     def write(self, writes: list[LogWrite]) -> None:
-        """See ``log.contract.LogStore``; a promise finds the last pages."""
+        """Implement ``LogStore.write``. A write that contains only a promise succeeds even on a full disk."""
         count = sum([len(write.slots) for write in writes])
         if count > self.slots_free:
             raise StorageFull("the simulated log's disk is full; nothing was written")
@@ -280,7 +275,7 @@ class _Log(SimLogStore):
         self._disk.on_durable(writes)
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """See ``log.contract.LogStore``."""
+        """Implement ``LogStore.compact``, freeing the space of the removed records."""
         before = self.compacted_through
         if through > before:
             self._step()
@@ -289,7 +284,7 @@ class _Log(SimLogStore):
         return self.compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """See ``log.contract.LogStore``."""
+        """Implement ``LogStore.install_floor`` as one write step."""
         self._step()
         super().install_floor(through, membership)
         self._disk.on_dropped(self.compacted_through, self.membership)
@@ -302,41 +297,41 @@ class _Log(SimLogStore):
             raise self.failure.of(Path(f"log of n{self.identity.node}"), error) from error
 
 
-class _Place(NamedTuple):
-    """Of a record in the file that the log does not cover."""
+class _RecordLocation(NamedTuple):
+    """The location of a journal record that has not been checkpointed yet."""
 
     offset: int
     body_bytes: int
 
 
 class _JournalFile:
-    """Satisfies ``log.journal_contract.JournalFile``."""
+    """An in-memory ``JournalFile`` that supports torn writes and bit flips."""
 
     def __init__(self, disk: SimDisk, size_bytes: int) -> None:
         self.path = Path(f"journal of n{disk.identity.node}")
         self.records_pending = 0
-        """That the log does not cover;"""
-        self.slots: dict[Slot, _Place] = {}
-        """where the newest acceptances among them are,"""
-        self.promise: _Place | None = None
-        """and the newest promise."""
+        """The number of records written since the last checkpoint."""
+        self.slots: dict[Slot, _RecordLocation] = {}
+        """For each slot, the newest record since the last checkpoint that contains it."""
+        self.promise: _RecordLocation | None = None
+        """The newest record since the last checkpoint that contains a promise."""
         self.times_torn = self.times_damaged = 0
         self._disk = disk
         self.size_bytes = size_bytes
         self._data = bytearray()
 
     def settle(self) -> None:
-        """See ``JournalFile``: it always is."""
+        """Do nothing, because the simulated file has no cache to sync."""
 
     def read(self, owner: Identity) -> tuple[Ring, bytes]:
-        """See ``JournalFile``."""
+        """Return the journal's header and content. Raise ``Damaged`` if the file is missing."""
         if not self._data:
             raise Damaged("it is missing")
         return decode_header(bytes(self._data[:BLOCK_BYTES]), owner), bytes(self._data)
 
     def create(self, owner: Identity) -> Ring | None:
-        """See ``JournalFile``; a disk may have room for slots and none for a whole ring."""
-        if self._disk.log.slots_free < math.inf or self._disk.random.random() < NO_ROOM_RATE:
+        """Create the journal. Return None if the disk has no space for it, even though slots may still fit."""
+        if self._disk.log.slots_free < math.inf or self._disk.random.random() < NO_SPACE_RATE:
             return None
         ring = Ring(self._disk.random.randbytes(16), self.size_bytes)
         self._data = bytearray(ring.blocks * BLOCK_BYTES)
@@ -344,10 +339,10 @@ class _JournalFile:
         return ring
 
     def begin(self) -> None:
-        """See ``JournalFile``."""
+        """Do nothing, because the simulated file needs no preparation for writing."""
 
     def write(self, data: bytes, offset: int) -> None:
-        """See ``JournalFile``; of one that fails some sectors are there, but never all."""
+        """Write one record durably. A failed write persists a random subset of its sectors, but never all of them."""
         try:
             self._disk.step()
         except StorageError as error:
@@ -358,13 +353,13 @@ class _JournalFile:
         writes = decode_body(body)
         self._disk.on_durable(writes)
         self.records_pending += 1
-        place = _Place(offset, len(body))
+        place = _RecordLocation(offset, len(body))
         self.slots.update({record.slot: place for write in writes for record in write.slots})
         if any(write.promise is not None for write in writes):
             self.promise = place
 
     def on_covered(self) -> None:
-        """The log has all that is here."""
+        """Record that a checkpoint has copied all journal records to the log."""
         self.records_pending = 0
         self.slots.clear()
         self.promise = None
@@ -379,10 +374,10 @@ class _JournalFile:
             self._data[offset + start : offset + start + SECTOR_BYTES] = data[start : start + SECTOR_BYTES]
 
     def close(self) -> None:
-        """See ``JournalFile``."""
+        """Do nothing, because the simulated file holds no resources."""
 
-    def damage(self, place: _Place) -> None:
-        """Flip a bit of that record, in its body or what is said of that."""
+    def damage(self, place: _RecordLocation) -> None:
+        """Flip a random bit in the header or body of the record at ``place``."""
         random = self._disk.random
         self.times_damaged += 1
         sector, byte = divmod(random.randrange(HEAD.size + place.body_bytes), SECTOR_PAYLOAD_BYTES)

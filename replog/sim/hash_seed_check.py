@@ -1,10 +1,10 @@
-"""Replays a log in processes of their own, under other hash seeds, and says the digest after each slot.
+"""Replays a log in subprocesses with other hash seeds, to detect state machines that depend on set order.
 
-The order of a set of strings follows PYTHONHASHSEED, which is drawn anew for every process: all replicas of one
-simulation live in one process and agree on an order that real replicas would not. So the log of a run is given to
-processes whose hash seeds are fixed, and what they make of it is compared.
+The iteration order of a set of strings depends on PYTHONHASHSEED, which is random for each process. All replicas of a
+simulation share one process, so they agree on an order on which real replicas would differ. The log is therefore
+replayed under fixed hash seeds, and the digests after each slot are compared.
 
-``python -m replog.sim.hash_seed_check`` is the other end: it reads logs on its input until that ends.
+``python -m replog.sim.hash_seed_check`` is the subprocess. It reads logs from standard input until end of file.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from replog.errors import Lacking
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .workload import UNSTEADY, Unsteady, load_workload
+from .workload import NONDETERMINISM_HINT, FlakyMemoryMachine, load_workload
 
 HASH_SEEDS = {"1": "EAST-24", "2": "WEST+24"}
-"""And what time it is there (TZ): on neither it is the same day as here."""
+"""The PYTHONHASHSEED and TZ of each subprocess. The time zones shift the local date by a day in each direction."""
 _LENGTH = struct.Struct(">I")
 
 
 class _Log(msgspec.Struct):
-    """What is to be replayed: the values of slots 1, 2, ..."""
+    """A replay request. ``values`` holds the values of slots 1, 2 and so on."""
 
     state_machine: str | None
     sessions: dict[str, int]
@@ -43,7 +43,7 @@ class _Log(msgspec.Struct):
 
 
 class _Process:
-    """One process with its hash seed."""
+    """A replay subprocess with a fixed hash seed and time zone."""
 
     def __init__(self, hash_seed: str, zone: str) -> None:
         self.path = _path()
@@ -73,19 +73,20 @@ class _Process:
 
 
 def _path() -> str:
-    """An empty entry, as a notebook and ``python -c`` have it, is the working directory."""
+    """Return ``sys.path`` as an absolute PYTHONPATH. An empty entry, as in a notebook, means the working directory."""
     return os.pathsep.join(map(os.path.abspath, sys.path))
 
 
 _processes: dict[str, _Process] = {}
 
 
-def digests_elsewhere(
+def digests_under_hash_seeds(
     state_machine: str | None, sessions: SessionOptions, values: list[bytes]
 ) -> list[tuple[str, list[bytes]]]:
-    """For each hash seed the digests after slots 1, 2, ... of a log with these values.
+    """Replay ``values`` under each hash seed, and return the hash seeds with their digests after each slot.
 
-    Raises ``Lacking`` if this machine has no process for it.
+    Raises:
+        Lacking: A subprocess could not be started.
     """
     log = _Log(state_machine, attrs.asdict(sessions), values)
     found: list[tuple[str, list[bytes]]] = []
@@ -104,12 +105,13 @@ def digests_elsewhere(
     return found
 
 
-def reason_elsewhere(
+def explain_difference(
     state_machine: str | None, sessions: SessionOptions, values: list[bytes], hash_seed: str, digests: list[bytes]
 ) -> str:
-    """Why a replay under this hash seed came to these digests, which are not the cluster's: a question to the author.
+    """Return a hint about the likely cause of ``digests`` differing from the cluster's digests.
 
-    Another process under the same seed has its sets in the same order; what differs there too is something else.
+    The log is replayed again under the same hash seed. If that reproduces ``digests``, set order is the likely cause.
+    Otherwise the state machine has another source of nondeterminism.
     """
     process = _Process(hash_seed, "UTC")
     try:
@@ -117,7 +119,9 @@ def reason_elsewhere(
     finally:
         process.close()
     return (
-        f"does apply iterate over a set, or call hash()? (PYTHONHASHSEED={hash_seed})" if again == digests else UNSTEADY
+        f"does apply iterate over a set, or call hash()? (PYTHONHASHSEED={hash_seed})"
+        if again == digests
+        else NONDETERMINISM_HINT
     )
 
 
@@ -134,7 +138,7 @@ def _read(stream: IO[bytes]) -> bytes | None:
 
 
 def _replay(log: _Log) -> list[bytes]:
-    machine = Unsteady(load_workload(log.state_machine).machine(), random.Random(0), rate=0.0)
+    machine = FlakyMemoryMachine(load_workload(log.state_machine).machine(), random.Random(0), rate=0.0)
     applier = Applier(machine, MemoryStateStore(), SessionOptions(**log.sessions))
     digests: list[bytes] = []
     for slot, value in enumerate(log.values, 1):
@@ -144,7 +148,7 @@ def _replay(log: _Log) -> list[bytes]:
 
 
 def _serve() -> None:
-    """What a state machine prints must not get between the answers: it goes to standard error."""
+    """Answer replay requests. Redirect the state machine's prints to standard error, away from the replies."""
     with os.fdopen(os.dup(1), "wb") as answers:
         os.dup2(2, 1)
         while (data := _read(sys.stdin.buffer)) is not None:

@@ -1,12 +1,11 @@
-"""Lives a recorded life of a node again: the same driver, with the record in place of its world.
+"""Replays a node's recorded execution trace through the production driver.
 
-What the driver calls is compared with what it called then, line by line, and gets the answer that it got then. The
-first difference ends the life, and is told with the events of its turn: the program is another one, or it does not
-follow from what is recorded.
+Each call that the driver makes is compared with the recorded call and gets the recorded result. Replay stops at the
+first difference and reports it with the events of that turn. A difference means that the code has changed, or that the
+driver depends on something that was not recorded. Replay reads no files other than the recording.
 
-The newest turns of a record that had no room for all of a life are told, and not lived: what they rest on is gone.
-
-Never: touch a disk, but to read the record; take anything but the record for an answer.
+If the recording exceeded its size limit, its newest turns are printed but not replayed, because the turns before them
+are missing.
 """
 
 from __future__ import annotations
@@ -45,14 +44,15 @@ _NOTHING = "nothing more"
 
 
 class RecordedDifference(msgspec.Struct, frozen=True):
-    """Where a life went another way.
+    """The first difference between a recording and its replay.
 
-    Parameters
-    ----------
-    turn: its number; 0: the beginning.
-    first_event, last_event: numbers of the events that the turn took in; none if the last is below the first.
-    events: a line each.
-    recorded, here: what the node did, and what this program does.
+    Attributes:
+        turn: The number of the turn, or 0 for startup.
+        first_event: The number of the turn's first event.
+        last_event: The number of the turn's last event. It is below ``first_event`` if the turn had no events.
+        events: One line for each event of the turn.
+        recorded: What the recorded node did.
+        here: What the replayed driver did.
     """
 
     turn: int
@@ -69,10 +69,11 @@ class RecordedDifference(msgspec.Struct, frozen=True):
 
 
 class RecordReplay(msgspec.Struct, frozen=True):
-    """What became of a record.
+    """The result of replaying a recording.
 
-    ``turns_told``: the newest ones, which were not lived. ``ended``: the error that ended the node, as far as the
-    record goes.
+    Attributes:
+        turns_told: The number of newest turns that were printed but could not be replayed.
+        ended: The name of the error that stopped the node in the last replayed turn, or "".
     """
 
     node: str
@@ -85,7 +86,7 @@ class RecordReplay(msgspec.Struct, frozen=True):
 
 
 class _Differs(BaseException):
-    """No code on the way may take this for something that it knows how to handle."""
+    """Aborts the replay at a difference. It is a ``BaseException`` so that the driver's handlers do not catch it."""
 
     def __init__(self, recorded: str, here: str) -> None:
         super().__init__(recorded, here)
@@ -94,7 +95,7 @@ class _Differs(BaseException):
 
 
 class E(Exception):
-    """Stands for an error of another name; what a client is told of it is as long as it was."""
+    """A stand-in for a recorded exception of another type. Its message to a client has the recorded length."""
 
     def __init__(self, name: str, told_bytes: int) -> None:
         super().__init__(" " * (told_bytes - len("E: ")))
@@ -103,7 +104,7 @@ class E(Exception):
 
 @attrs.frozen
 class _Snapshot:
-    """A snapshot that was opened; satisfies ``state.contract.StateSnapshot``."""
+    """A stand-in for an open ``StateSnapshot``. It has the recorded name and slot, but no data."""
 
     name: bytes
     applied_through: Slot
@@ -112,7 +113,7 @@ class _Snapshot:
         raise AssertionError("jobs are not performed here")
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because the stand-in holds no resources."""
 
 
 def _as_it_is(answer: Any) -> Any:
@@ -120,7 +121,7 @@ def _as_it_is(answer: Any) -> Any:
 
 
 class _ReadingTape:
-    """Satisfies ``fence.Tape``: each call must be the next one of the record, whose answer it gets."""
+    """A ``Tape`` that checks each call against the next recorded call and returns the recorded result."""
 
     is_driver_asking = True
 
@@ -136,7 +137,7 @@ class _ReadingTape:
         self.begin(beginning.entries, 0)
 
     def begin(self, entries: Iterable[Entry], over_at: int) -> None:
-        """Another turn."""
+        """Start a new turn with its recorded entries."""
         self._entries = deque(entries)
         self._readings, self._over_at = 0, over_at
 
@@ -163,13 +164,13 @@ class _ReadingTape:
         return None
 
     def end(self) -> None:
-        """The turn is over; so it must be in the record."""
+        """Check that the recording has no further calls in the turn that just ended."""
         call = self._next_call()
         if call is not None:
             self.differ(call.line, _NOTHING)
 
     def differ(self, recorded: str, here: str) -> NoReturn:
-        """Only the first difference counts: what comes after it may follow from it."""
+        """Raise the first difference. Later ones are ignored because they may be consequences of the first."""
         self.differs = self.differs or _Differs(recorded, here)
         raise self.differs
 
@@ -190,8 +191,8 @@ class _ReadingTape:
         return True
 
 
-class _Life:
-    """One driver, from its beginning on."""
+class _ReplayedNode:
+    """A driver that is rebuilt from the start of a recording and replayed turn by turn."""
 
     def __init__(self, beginning: Beginning, say: Say) -> None:
         self._say = say
@@ -199,7 +200,7 @@ class _Life:
         self.tape = _ReadingTape(beginning, say)
         nowhere: Any = None
         ports = Ports(log=nowhere, state=nowhere, peers=nowhere, clients=nowhere)
-        around = fenced(
+        dependencies = fenced(
             self.tape,
             DriverDependencies(
                 make_applier=nowhere,
@@ -211,10 +212,10 @@ class _Life:
                 status=nowhere,
             ),
         )
-        jobs = around["ports"].state
+        jobs = dependencies["ports"].state
         assert isinstance(jobs, Jobs)
         self._jobs = jobs
-        self._stood = ""
+        self._last_position = ""
         self.tape.put = self._put
         origin = Origin(
             node=beginning.node,
@@ -226,15 +227,15 @@ class _Life:
             now_s=beginning.now_s,
             time_ms=beginning.time_ms,
         )
-        self._driver, _ = assemble_driver(origin, around)
+        self._driver, _ = assemble_driver(origin, dependencies)
         self.tape.end()
 
     def _put(self, event: RecordedEvent) -> None:
-        self._driver.put(_lived(event, self._jobs.job))
+        self._driver.put(_driver_event(event, self._jobs.job))
 
     def take(self, turn: Turn) -> RecordedDifference | None:
-        """Live one turn, and tell it."""
-        for line in _told(turn, self.node):
+        """Print and replay one turn. Return the difference from the recording, or None."""
+        for line in _turn_lines(turn, self.node):
             self._say(line)
         try:
             self._take(turn)
@@ -265,17 +266,17 @@ class _Life:
         if stands != turn.stands:
             tape.differ(f"stands at {turn.stands}", f"stands at {stands}")
         position = stands.rpartition(",")[0]
-        if position and position != self._stood:
+        if position and position != self._last_position:
             self._say(f"    stands at {position}")
-            self._stood = position
+            self._last_position = position
 
 
 def _ending(error: str, text: str) -> str:
     return f"the turn ends with {error}{text and ': '}{text}" if error else "the turn ends well"
 
 
-def _told(turn: Turn, node: Any) -> Iterator[str]:
-    """A turn and its events."""
+def _turn_lines(turn: Turn, node: Any) -> Iterator[str]:
+    """Yield the output lines for a turn and its events."""
     yield f"turn {turn.number} at {turn.now_s:.6f} s, clock {turn.time_ms} ms"
     for number, event in enumerate(turn.events, turn.first_event):
         yield f"  event {number}: {event_line(node, event)}"
@@ -288,12 +289,12 @@ def _difference(turn: Turn, node: Any, differs: _Differs) -> RecordedDifference:
 
 
 def _error(name: str, told_bytes: int) -> Exception:
-    """One that came out of something that is not here; the driver knows some of them."""
+    """Recreate a recorded exception, with its real type if the driver handles that type specifically."""
     return _ERRORS[name]("as recorded") if name in _ERRORS else E(name, told_bytes)
 
 
-def _lived(event: RecordedEvent, job: Job | None) -> Event:
-    """As the driver takes it."""
+def _driver_event(event: RecordedEvent, job: Job | None) -> Event:
+    """Convert a recorded event to the event that the driver expects."""
     if not isinstance(event, JobDone):
         return event
     assert job is not None, "a job is done that was not begun"
@@ -311,14 +312,18 @@ def _lived(event: RecordedEvent, job: Job | None) -> Event:
 
 
 def replay_record(path: Path, say: Say) -> RecordReplay:
-    """Live a record again and tell it line by line, as far as it goes or until something differs.
+    """Replay a recording up to its end or its first difference, passing each output line to ``say``.
 
-    Raises ``ConfigError`` if it is no record.
+    Raises:
+        ConfigError: The file is not a recording.
     """
     frames = read_frames(path)
     beginning = next(frames, None)
     if not isinstance(beginning, Beginning):
-        raise ConfigError(f"{path} holds no beginning of a life: it was cut there, or it is a part of another record.")
+        raise ConfigError(
+            f"{path} has no startup entry, so it cannot be replayed. The file is truncated or is a later part of a "
+            "recording."
+        )
     recovered = beginning.recovered
     say(
         f"{node_name(beginning.node)} of release {beginning.release or 'unknown'} begins with promise "
@@ -328,32 +333,32 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
     turns = events = 0
     ended = ""
     try:
-        life = _Life(beginning, say)
+        replayed = _ReplayedNode(beginning, say)
     except _Differs as differs:
         difference = RecordedDifference(0, 1, 0, [], differs.recorded, differs.here)
     else:
         for turn in frames:
-            assert isinstance(turn, Turn), "a life begins once"
-            difference = life.take(turn)
+            assert isinstance(turn, Turn), "a recording has only one startup entry"
+            difference = replayed.take(turn)
             turns, events, ended = turns + 1, events + len(turn.events), turn.error
             if difference is not None:
                 break
-    told = 0 if difference is not None else _tell_newest(path, beginning, say)
+    told = 0 if difference is not None else _print_newest(path, beginning, say)
     name = node_name(beginning.node)
     return RecordReplay(name, beginning.release, turns, events, told, ended, difference)
 
 
-def _tell_newest(path: Path, beginning: Beginning, say: Say) -> int:
-    """The turns for which the beginning's file had no room; returns their number."""
+def _print_newest(path: Path, beginning: Beginning, say: Say) -> int:
+    """Print the newest turns, which did not fit in the main file of the recording, and return their number."""
     turns = 0
     for suffix in (OLDER, NEWEST):
         newest = path.with_name(path.name + suffix)
         if not newest.exists():
             continue
         for turn in read_frames(newest):
-            assert isinstance(turn, Turn), "a life begins once"
+            assert isinstance(turn, Turn), "a recording has only one startup entry"
             turns += 1
-            for line in _told(turn, beginning.node):
+            for line in _turn_lines(turn, beginning.node):
                 say(f"told only: {line}")
             for entry in turn.entries:
                 if isinstance(entry, Call):

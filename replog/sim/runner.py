@@ -1,6 +1,7 @@
-"""Runs seeds: one whole life of a cluster each, judged as it goes and at its end; many of them on all cores.
+"""Runs simulations, one per seed, in parallel on all cores.
 
-A failing seed says so in one sentence and with the command that replays it, step by step.
+Checkers run during each simulation and at its end. A failing seed is reported with a one-sentence violation, and can be
+replayed step by step.
 """
 
 from __future__ import annotations
@@ -23,34 +24,34 @@ from replog.paxos.ballot import NodeId, Slot
 
 from .checkers.linearizability import History, judge
 from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
-from .clients.adversary import Stranger
-from .clients.client import Client, ClientWeather
+from .clients.adversary import Adversary
+from .clients.client import Client, ClientParameters
 from .clients.subscriber import Follower
 from .disk import SimDisk
 from .faults.injector import Faults
 from .host.host import Host
 from .host.options import HostOptions
 from .network import Network
-from .scheduler import Trace, World
+from .scheduler import Scheduler, Trace
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
 from .workload import Findings, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000
-"""When a simulated life begins, so that clocks can be wrong by years either way."""
+"""The Unix time at which a simulation starts. It is late enough for clocks to be years off in either direction."""
 SIMULATED_REPLICAS_MAX = 15
-"""A larger cluster takes longer than anybody waits for a seed."""
+"""The largest supported cluster. Larger clusters take too long to simulate."""
 PROGRESS_STEPS_MAX = 200_000
-"""Events within which the same has to happen: a cluster that only spins makes no progress."""
+"""The most events in which the cluster must converge after the faults end. This detects livelock."""
 PROGRESS_LIMIT_S = 20.0
-"""Virtual time in which every operation has to end once the faults have."""
-REPLAYED_ELSEWHERE_EVERY = 8
-"""One seed in so many has its log replayed under other hash seeds."""
-_LIFE_OBJECTS = 100_000
-"""More than an ordinary life keeps."""
+"""The virtual time in which all operations must finish after the faults end."""
+HASH_SEED_CHECK_EVERY = 8
+"""One seed in this many has its log replayed under other values of PYTHONHASHSEED."""
+_GC_THRESHOLD = 100_000
+"""The garbage collection threshold in worker processes. A typical simulation retains fewer objects."""
 
 
 class SeedResult(msgspec.Struct):
-    """One seed."""
+    """The statistics of one simulation, and its first violation if it had one."""
 
     seed: int
     steps: int
@@ -67,7 +68,7 @@ class SeedResult(msgspec.Struct):
 
 
 class SimulationReport(msgspec.Struct):
-    """Many seeds together."""
+    """The combined statistics and violations of many simulations."""
 
     seeds: int
     steps: int
@@ -80,13 +81,13 @@ class SimulationReport(msgspec.Struct):
     reads_stale: int
     operations: int
     violations: list[tuple[int, str, str]]
-    """(seed, checker, sentence)"""
+    """One (seed, checker name, description) tuple for each failing seed."""
     seconds: float
     findings: Findings = msgspec.field(default_factory=Findings)
 
 
 class Simulation:
-    """One seed's cluster: what is drawn, built, run and judged."""
+    """Builds, runs and checks the cluster, clients and faults of one seed."""
 
     def __init__(
         self,
@@ -99,16 +100,16 @@ class Simulation:
         state_machine: str | None = None,
         changes: bool | None = False,
     ) -> None:
-        self.world = World(seed, trace, epoch_ms=EPOCH_MS)
+        self.scheduler = Scheduler(seed, trace, epoch_ms=EPOCH_MS)
         self.workload = workload
         self._state_machine = state_machine
         self._steps = steps
         are_long = isinstance(workload, UsersWorkload)
-        drawn = draw(self.world, replicas, are_members_changed=changes, are_commands_long=are_long)
+        drawn = draw(self.scheduler, replicas, are_members_changed=changes, are_commands_long=are_long)
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
-        self._is_far = drawn.weather.delay_s >= FAR_S
-        self.network = Network(self.world, drawn.weather)
+        self._is_far = drawn.faults.delay_s >= FAR_S
+        self.network = Network(self.scheduler, drawn.faults)
         self.checker = ProtocolChecker(self.membership)
         shared = next(iter(drawn.hosts.values()))
         self.session_options = shared.sessions
@@ -118,9 +119,9 @@ class Simulation:
         self.hosts = {node: self._host(node, options) for node, options in drawn.hosts.items()}
         for host in self.hosts.values():
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
-        self._gather_clients(drawn.clients)
+        self._create_clients(drawn.clients)
         self._healed = set(self.hosts)
-        self.faults = Faults(self.world, self.network, self.hosts, self.membership)
+        self.faults = Faults(self.scheduler, self.network, self.hosts, self.membership)
 
     def _host(self, node: NodeId, options: HostOptions) -> Host:
         disk = SimDisk(
@@ -128,58 +129,58 @@ class Simulation:
             node,
             b"%d" % node,
             self.membership,
-            random=self.world.stream(f"disk {node}"),
+            random=self.scheduler.stream(f"disk {node}"),
             journal_bytes=options.journal_bytes,
         )
-        return Host(self.world, self.network, self.checker, self.workload, options, disk)
+        return Host(self.scheduler, self.network, self.checker, self.workload, options, disk)
 
-    def _gather_clients(self, weather: ClientWeather) -> None:
-        random = self.world.stream("clients")
+    def _create_clients(self, parameters: ClientParameters) -> None:
+        random = self.scheduler.stream("clients")
         self.clients = [
-            Client(number, self.world, self.hosts, self.history, self.workload, weather)
+            Client(number, self.scheduler, self.hosts, self.history, self.workload, parameters)
             for number in range(random.randint(2, 4))
         ]
-        self.strangers = [
-            Stranger(number, self.world, self.hosts, self.history, self.clients, mean_gap_s=0.1)
+        self.adversaries = [
+            Adversary(number, self.scheduler, self.hosts, self.history, self.clients, mean_gap_s=0.1)
             for number in range(random.choice((0, 0, 1)))
         ]
         self.followers = [
-            Follower(number, self.world, self.hosts, weather.links, self.checker)
+            Follower(number, self.scheduler, self.hosts, parameters.links, self.checker)
             for number in range(random.choice((0, 1, 2)))
         ]
 
     def run(self) -> None:
-        """The whole life; raises at the first violation."""
+        """Run the fault phase, the liveness phase and the final checks. Raise ``ViolationFound`` on a violation."""
         for host in self.hosts.values():
             host.start()
         for client in self.clients:
             client.start()
-        for stranger in self.strangers:
-            stranger.start()
+        for adversary in self.adversaries:
+            adversary.start()
         for follower in self.followers:
             follower.start()
         self.faults.start()
         self.faults.revive()
-        self.world.run(60.0, steps_max=self._steps)
+        self.scheduler.run(60.0, steps_max=self._steps)
         self._progress()
-        self._judge()
+        self._check_final_state()
 
     def _progress(self) -> None:
-        """Once a majority is healed, every operation ends and somebody leads."""
+        """Check liveness: once a majority is healed, all operations finish and replicas converge under one leader."""
         self._healed = self.faults.end()
-        self.network.weather.delay_s = min(self.network.weather.delay_s, NEAR_S)
-        self.network.weather.loss = min(self.network.weather.loss, 0.01)
-        self.network.weather.piece_loss = 0.0
-        self.network.weather.value_bytes_per_s *= 10  # else a log takes longer to whoever lacks it than anybody waits
+        self.network.faults.delay_s = min(self.network.faults.delay_s, NEAR_S)
+        self.network.faults.loss = min(self.network.faults.loss, 0.01)
+        self.network.faults.piece_loss = 0.0
+        self.network.faults.value_bytes_per_s *= 10  # or catch-up would exceed the time limit
         for host in self.hosts.values():
             host.options.client_buffer_bytes_max = BUFFER_BYTES
         for client in self.clients:
-            client.is_asking = False
-            client.find_again(self.checker.members.newest, self._healed.intersection(self._members))
+            client.is_active = False
+            client.refresh_endpoints(self.checker.members.newest, self._healed.intersection(self._members))
         for follower in self.followers:
             follower.reach_only(self._healed.intersection(self._members))
-        end_s = self.world.now_s + PROGRESS_LIMIT_S
-        self.world.run(end_s, is_done=self._is_settled, steps_max=self.world.steps + PROGRESS_STEPS_MAX)
+        end_s = self.scheduler.now_s + PROGRESS_LIMIT_S
+        self.scheduler.run(end_s, is_done=self._is_settled, steps_max=self.scheduler.steps + PROGRESS_STEPS_MAX)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
             raise ViolationFound(
@@ -196,7 +197,7 @@ class Simulation:
 
     @property
     def _members(self) -> frozenset[NodeId]:
-        """Who belongs at last; where the members change, nobody has the log of whoever was left behind."""
+        """The final members. Removed nodes stop receiving the log, so they are not expected to converge."""
         return frozenset(self.checker.members.newest.members)
 
     def _is_settled(self) -> bool:
@@ -208,17 +209,17 @@ class Simulation:
             for node, host in self.hosts.items()
             if node in self._healed and node in members and host.replica is not None
         ]
-        positions = {host.applied_through for host in up if not host.weather.is_state_full}
+        positions = {host.applied_through for host in up if not host.faults.is_state_full}
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
     def _is_fit(self, leader: Host, up: list[Host]) -> bool:
-        """A full node does not lead beside a voter that has room."""
+        """Return False if the leader's disk is full while another voter has free space."""
         voters = [host for host in up if self.checker.members.newest.is_voter(host.node)]
-        return not leader.weather.is_full or all(host.weather.is_full for host in voters)
+        return not leader.faults.is_full or all(host.faults.is_full for host in voters)
 
-    def _judge(self) -> None:
+    def _check_final_state(self) -> None:
         for host in self.hosts.values():
             if host.is_up:
                 for sentence in host.violations():
@@ -226,22 +227,22 @@ class Simulation:
         found = judge(self.history, self.checker, self.workload, self.session_options)
         if found:
             raise ViolationFound(found[0])
-        if self.world.seed % REPLAYED_ELSEWHERE_EVERY == 0:
-            self._replay_elsewhere()
+        if self.scheduler.seed % HASH_SEED_CHECK_EVERY == 0:
+            self._check_hash_seeds()
 
-    def _replay_elsewhere(self) -> None:
-        """The same log in other processes, whose sets are in other orders."""
+    def _check_hash_seeds(self) -> None:
+        """Replay the log in processes with other hash seeds, where sets iterate differently, and compare digests."""
         from .hash_seed_check import (
-            digests_elsewhere,
-            reason_elsewhere,
-        )  # is a program too, so it must not be imported by its package
+            digests_under_hash_seeds,
+            explain_difference,
+        )  # also runs with ``python -m``, so importing the package must not import it
 
         values = [self.checker.chosen[Slot(slot)] for slot in range(1, self.checker.chosen_through + 1)]
-        for hash_seed, digests in digests_elsewhere(self._state_machine, self.session_options, values):
+        for hash_seed, digests in digests_under_hash_seeds(self._state_machine, self.session_options, values):
             for slot, digest in enumerate(digests, 1):
                 if digest != self.checker.digests.get(Slot(slot), (digest, None))[0]:
                     where = f"a replay in another process differs after slot {slot}"
-                    why = reason_elsewhere(self._state_machine, self.session_options, values, hash_seed, digests)
+                    why = explain_difference(self._state_machine, self.session_options, values, hash_seed, digests)
                     raise ViolationFound(Violation("equal digest", f"{where}: {why}"))
 
     def result(self, violation: Violation | None) -> SeedResult:
@@ -250,8 +251,8 @@ class Simulation:
             faults += host.count
         for client in self.clients:
             faults += client.count
-        for stranger in self.strangers:
-            faults += stranger.count
+        for adversary in self.adversaries:
+            faults += adversary.count
         for follower in self.followers:
             faults += follower.count
         faults["clock_skew"] = sum(host.clock_rate != 1.0 for host in self.hosts.values())
@@ -260,8 +261,8 @@ class Simulation:
         faults["settings_differ"] = len({host.options.node for host in self.hosts.values()}) > 1
         faults["far_apart"] = self._is_far
         return SeedResult(
-            seed=self.world.seed,
-            steps=self.world.steps,
+            seed=self.scheduler.seed,
+            steps=self.scheduler.steps,
             faults={kind: number for kind, number in sorted(faults.items()) if number},
             elections=sum(host.elections for host in self.hosts.values()),
             slots_chosen=self.checker.chosen_through,
@@ -284,20 +285,18 @@ def run_seed(
     trace: Trace | None = None,
     changes: bool | None = None,
 ) -> SeedResult:
-    """Run one seed.
+    """Run the simulation for one seed.
 
-    Parameters
-    ----------
-    seed: decides everything.
-    replicas: initial number of voters; None lets the seed choose 1, 3 or 5.
-    state_machine: ``module:Class``; None is the simulator's own.
-    steps: events before the faults end.
-    trace: called with every line of the story.
-    changes: whether the membership changes during the run; None lets the seed decide, and half of all seeds change it.
+    Args:
+        seed: Determines every random choice.
+        replicas: The initial number of voters. With None, the seed chooses 1, 3 or 5.
+        state_machine: The state machine to test, as ``module:Class``. None selects the built-in one.
+        steps: The number of events after which fault injection ends.
+        trace: Called with each line of the trace.
+        changes: Whether the membership changes during the run. With None, it changes in half of all seeds.
 
-    Raises
-    ------
-    ConfigError: there is no such cluster, or the state machine can't be loaded.
+    Raises:
+        ConfigError: An argument is out of range, or the state machine cannot be loaded.
     """
     _check_sizes(seed=seed, replicas=replicas, steps=steps)
     simulation = Simulation(
@@ -315,7 +314,7 @@ def run_seed(
     except ViolationFound as found:
         return simulation.result(found.violation)
     except (Lacking, ConfigError):
-        raise  # what this machine lacks, or a workload does wrong, is nothing that a cluster did
+        raise  # resource exhaustion on this host and errors in the workload are not violations
     except Exception as error:
         where = traceback.extract_tb(error.__traceback__)[-1]
         sentence = f"{type(error).__name__}: {error} ({os.path.basename(where.filename)}:{where.lineno})"
@@ -324,30 +323,33 @@ def run_seed(
 
 
 def _check_sizes(*, seed: int = 0, replicas: int | None, steps: int) -> None:
-    """Raises ``ConfigError``."""
+    """Raise ``ConfigError`` unless the arguments are integers in their valid ranges."""
     for name, value in (("seed", seed), ("replicas", replicas or 0), ("steps", steps)):
         if type(value) is not int:
-            raise ConfigError(f"{name} is a whole number, not {value!r:.100}.")
+            raise ConfigError(f"{name} must be an integer, not {value!r:.100}.")
     if replicas is not None and not 1 <= replicas <= SIMULATED_REPLICAS_MAX:
         raise ConfigError(f"--replicas {replicas}: choose 1 to {SIMULATED_REPLICAS_MAX}, or leave it to the seeds.")
     if steps < 1:
-        raise ConfigError(f"--steps {steps}: a seed has at least one.")
+        raise ConfigError(f"--steps must be at least 1, not {steps}.")
 
 
 def replay(seed: int, say: Trace, **options: object) -> SeedResult:
-    """Run one seed again and tell its story line by line."""
+    """Run one seed and pass each trace line to ``say``. ``options`` are the keyword arguments of ``run_seed``."""
     return run_seed(seed, trace=say, **options)  # type: ignore[arg-type]
 
 
-def _become_worker() -> None:
-    """Interrupts are left to the process that has begun this one, and ends it. Nearly all that a life makes lasts until
-    its end, so cycles are looked for there."""
+def _init_worker() -> None:
+    """Initialise a worker process.
+
+    Workers ignore SIGINT, because the parent handles it and terminates them. Most objects survive until their
+    simulation ends, so garbage collection is deferred until then.
+    """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.freeze()
-    gc.set_threshold(_LIFE_OBJECTS)
+    gc.set_threshold(_GC_THRESHOLD)
 
 
-def _work_apart(run: Callable[[int], SeedResult], seed: int) -> SeedResult:
+def _run_in_worker(run: Callable[[int], SeedResult], seed: int) -> SeedResult:
     result = run(seed)
     gc.collect()
     return result
@@ -364,19 +366,19 @@ def run_seeds(
     violations_max: int = 10,
     changes: bool | None = None,
 ) -> SimulationReport:
-    """Run many seeds, on all cores unless ``processes`` says otherwise; stops after ``violations_max`` violations.
+    """Run one simulation for each seed, and stop early after ``violations_max`` violations.
 
-    ``replicas``, ``state_machine``, ``steps`` and ``changes`` mean the same as in ``run_seed``.
+    ``processes`` is the number of worker processes and defaults to one per core. ``on_seed`` is called with each
+    result. ``replicas``, ``state_machine``, ``steps`` and ``changes`` mean the same as in ``run_seed``.
 
-    Raises
-    ------
-    ConfigError: there are no seeds, no such cluster, no such number of processes, or the state machine can't be loaded.
+    Raises:
+        ConfigError: ``seeds`` is empty, an argument is out of range, or the state machine cannot be loaded.
     """
     _check_sizes(replicas=replicas, steps=steps)
     if processes is not None and processes < 1:
-        raise ConfigError(f"{processes} processes run nothing; choose 1 or more, or leave it out.")
+        raise ConfigError(f"the number of processes must be at least 1, not {processes}. Omit it to use all cores.")
     if not seeds:
-        raise ConfigError("there is no seed in that range; write --seeds A:B with A below B")
+        raise ConfigError("the seed range is empty. Use --seeds A:B with A less than B.")
     load_workload(state_machine)
     began_s = time.monotonic()
     report = SimulationReport(0, 0, {}, 0, 0, 0, 0, 0, 0, 0, [], 0.0)
@@ -385,9 +387,9 @@ def run_seeds(
     count = processes or os.cpu_count() or 1
     context = multiprocessing.get_context("spawn")
     is_shared = count > 1 and len(seeds) > 1
-    pool = context.Pool(min(count, len(seeds)), _become_worker) if is_shared else None
+    pool = context.Pool(min(count, len(seeds)), _init_worker) if is_shared else None
     try:
-        results = map(run, seeds) if pool is None else pool.imap_unordered(partial(_work_apart, run), seeds, 4)
+        results = map(run, seeds) if pool is None else pool.imap_unordered(partial(_run_in_worker, run), seeds, 4)
         for result in results:
             report.seeds += 1
             report.steps += result.steps

@@ -1,6 +1,6 @@
-"""What a seed draws for one life: limits, delays and weather (swarm testing: Groce et al., ISSTA 2012).
+"""Chooses the limits, delays and fault rates of one simulation (swarm testing: Groce et al., ISSTA 2012).
 
-Each concern draws from a stream of its own, so that what is added to one leaves the others as they were.
+Each group of parameters has its own random stream, so adding a parameter to one group does not change the others.
 """
 
 from __future__ import annotations
@@ -18,76 +18,75 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
 
-from .clients.client import ClientWeather
-from .clients.links import LinkWeather
+from .clients.client import ClientParameters
+from .clients.links import LinkFaultParameters
 from .disk import JOURNAL_BYTES_LARGE, JOURNAL_BYTES_SMALL
 from .host.options import HostOptions
 from .network import NetworkFaultParameters
-from .scheduler import World
+from .scheduler import Scheduler
 
 FAR_S = 0.07
-"""One way; there and back is longer than a heartbeat's interval, so nobody is sure of its leader for long."""
+"""A one-way latency whose round trip exceeds the heartbeat interval, which makes leadership unstable."""
 NEAR_S = 0.005
-"""What leaves an election time enough."""
+"""A one-way latency that is low enough for elections to succeed."""
 BUFFER_BYTES = 2**26
-"""What no client of a simulation fills."""
+"""A client write buffer size that no simulated client can fill."""
 
 
 NODES_WITH_CHANGES = 7
-"""Where the members change, so many nodes are there to choose from."""
+"""The number of hosts, including spares, in a simulation with membership changes."""
 MEMBERSHIP_CHANGE_RATE = 0.5
 """The share of seeds that change membership. The others keep the checks that need a fixed membership."""
 
 
 class Drawn(NamedTuple):
-    """One life's conditions; ``hosts``: of the members, and of those who may become some."""
+    """The parameters of one simulation. ``hosts`` covers the initial members and the spare nodes."""
 
     membership: Membership
     hosts: dict[NodeId, HostOptions]
-    weather: NetworkFaultParameters
-    clients: ClientWeather
+    faults: NetworkFaultParameters
+    clients: ClientParameters
 
 
 def draw(
-    world: World, replicas: int | None, *, are_members_changed: bool | None, are_commands_long: bool = False
+    scheduler: Scheduler, replicas: int | None, *, are_members_changed: bool | None, are_commands_long: bool = False
 ) -> Drawn:
-    """Everything but the faults.
+    """Choose all parameters of a simulation except its fault schedule.
 
-    Parameters
-    ----------
-    replicas: how many voters; None draws it too.
-    are_members_changed: whether there are nodes to change them for; None lets the seed decide.
-    are_commands_long: whether commands may have any length; else some nodes have room for a few of our short ones only.
+    Args:
+        replicas: The number of voters. With None, the seed decides.
+        are_members_changed: Whether to add spare nodes for membership changes. With None, the seed decides.
+        are_commands_long: Whether commands can be large. If not, queues may fit only a few short commands.
     """
-    membership = _draw_membership(world, replicas)
+    membership = _draw_membership(scheduler, replicas)
     if are_members_changed is None:
-        are_members_changed = world.stream("membership changes").random() < MEMBERSHIP_CHANGE_RATE
+        are_members_changed = scheduler.stream("membership changes").random() < MEMBERSHIP_CHANGE_RATE
     first_spare = len(membership.members) + 1
     spares = range(first_spare, max(first_spare, NODES_WITH_CHANGES) + 1) if are_members_changed else ()
     nodes = (*membership.members, *map(NodeId, spares))
-    paxos, sessions = _draw_paxos(world, are_commands_long), _draw_sessions(world.stream("sessions"))
-    changes = world.stream("sessions later")
+    paxos, sessions = _draw_paxos(scheduler, are_commands_long), _draw_sessions(scheduler.stream("sessions"))
+    changes = scheduler.stream("sessions later")
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
-    weather = _draw_weather(world, are_commands_long)
+    faults = _draw_network(scheduler, are_commands_long)
     return Drawn(
         membership,
-        {node: _draw_host(world, node, paxos, sessions, later) for node in nodes},
-        weather,
-        _draw_clients(world, paxos, are_commands_long),
+        {node: _draw_host(scheduler, node, paxos, sessions, later) for node in nodes},
+        faults,
+        _draw_clients(scheduler, paxos, are_commands_long),
     )
 
 
-def _draw_membership(world: World, replicas: int | None) -> Membership:
-    draw = world.stream("membership")
+def _draw_membership(scheduler: Scheduler, replicas: int | None) -> Membership:
+    draw = scheduler.stream("membership")
     count = replicas or draw.choices((3, 5, 1), (55, 40, 5))[0]
     voters = tuple(NodeId(n) for n in range(1, count + 1))
     return Membership(1, voters, (NodeId(count + 1),) if draw.random() < 0.15 else ())
 
 
-def _draw_paxos(world: World, are_commands_long: bool) -> PaxosOptions:
-    """The same on every member."""
-    draw = world.stream("paxos")
+def _draw_paxos(scheduler: Scheduler, are_commands_long: bool) -> PaxosOptions:
+    """Choose the Paxos options, which all members share."""
+    draw = scheduler.stream("paxos")
     window = draw.choice((1, 4, 64))
     return PaxosOptions(
         window_slots=window,
@@ -108,7 +107,7 @@ def _draw_paxos(world: World, are_commands_long: bool) -> PaxosOptions:
 
 
 def _draw_sessions(draw: Random) -> SessionOptions:
-    """The same on every member."""
+    """Choose the session options, which all members share."""
     return SessionOptions(
         sessions_max=draw.choice((3, 6, 1000)),
         session_idle_max_s=draw.choice((1, 60, 3600)),
@@ -118,11 +117,11 @@ def _draw_sessions(draw: Random) -> SessionOptions:
 
 
 def _draw_host(
-    world: World, node: NodeId, paxos: PaxosOptions, sessions: SessionOptions, later: SessionOptions
+    scheduler: Scheduler, node: NodeId, paxos: PaxosOptions, sessions: SessionOptions, later: SessionOptions
 ) -> HostOptions:
-    """Each node's own: nobody may rely on another's settings, speed or clients."""
-    draw, journal = world.stream(f"options {node}"), world.stream(f"journal {node}")
-    memory = world.stream(f"memory {node}")
+    """Choose options for one node independently, so that no node can rely on another's settings or speed."""
+    draw, journal = scheduler.stream(f"options {node}"), scheduler.stream(f"journal {node}")
+    memory = scheduler.stream(f"memory {node}")
     return HostOptions(
         paxos=paxos,
         sessions=sessions,
@@ -140,8 +139,8 @@ def _draw_host(
             inbox_submissions_max=draw.choice((1, 10, 65_536)),
             follow_credit_max=draw.choice((1, 5, 1024)),
             turn_s_max=0.02,
-            gather_s=world.stream(f"gathering {node}").choice((0.0, 0.02, 0.05)),
-            silent_rounds_max=world.stream(f"silence {node}").choice((3, 10, 10)),
+            gather_s=scheduler.stream(f"gathering {node}").choice((0.0, 0.02, 0.05)),
+            silent_rounds_max=scheduler.stream(f"silence {node}").choice((3, 10, 10)),
         ),
         flush_s=draw.choice((0.001, 0.05)),
         install_s=draw.choice((0.0005, 0.02, 0.3)),
@@ -149,13 +148,13 @@ def _draw_host(
         apply_s=draw.choice((0.0, 0.0, 0.001, 0.015)),
         cut_rate=draw.choice((0.0, 0.1)),
         submit_s=draw.choice((0.0, 0.0, 0.0, 0.025)),
-        hear_s=world.stream(f"hearing {node}").choice((0.0, 0.0, 0.001)),
+        hear_s=scheduler.stream(f"hearing {node}").choice((0.0, 0.0, 0.001)),
         durable_here_rate=draw.choice((0.0, 0.5)),
         slow_reader_s=draw.choice((0.0, 0.0, 0.01)),
         client_buffer_bytes_max=draw.choice((BUFFER_BYTES, BUFFER_BYTES, 1000)),
         client_flip_rate=draw.choice((0.0, 0.0, 0.02)),
         pings_max=draw.choice((0, 0, 20)),
-        memory_lack_rate=draw.choice((0.0, 0.0, 0.02)) * memory.choice((1, 20)),  # often enough for two in one slot
+        memory_error_rate=draw.choice((0.0, 0.0, 0.02)) * memory.choice((1, 20)),  # often enough for two in one slot
         clock_rate=draw.choice((1.0, 1.0, 0.95, 1.05)),
         install_crash_rate=draw.choice((0.0, 0.5)),
         journal_rate=journal.choice((0.0, 0.5, 0.9)),
@@ -164,8 +163,8 @@ def _draw_host(
     )
 
 
-def _draw_weather(world: World, are_commands_long: bool) -> NetworkFaultParameters:
-    draw = world.stream("weather")
+def _draw_network(scheduler: Scheduler, are_commands_long: bool) -> NetworkFaultParameters:
+    draw = scheduler.stream("weather")
     return NetworkFaultParameters(
         loss=draw.choice((0.0, 0.0, 0.01, 0.1)),
         duplication=draw.choice((0.0, 0.0, 0.05)),
@@ -175,16 +174,16 @@ def _draw_weather(world: World, are_commands_long: bool) -> NetworkFaultParamete
         is_ordered=draw.random() < 0.6,
         piece_loss=draw.choice((0.0, 0.0, 0.4)),
         flip_rate=draw.choice((0.0, 0.0, 0.005, 0.05)),
-        value_bytes_per_s=world.stream("slow links").choice((0.0, 0.0, 0.0, 0.0, 300.0, 3_000.0))
-        * (1_000 if are_commands_long else 1),  # a link that is slow for them
+        value_bytes_per_s=scheduler.stream("slow links").choice((0.0, 0.0, 0.0, 0.0, 300.0, 3_000.0))
+        * (1_000 if are_commands_long else 1),  # keep the link slow relative to the command size
     )
 
 
-def _draw_clients(world: World, paxos: PaxosOptions, are_commands_long: bool) -> ClientWeather:
-    draw = world.stream("client weather")
+def _draw_clients(scheduler: Scheduler, paxos: PaxosOptions, are_commands_long: bool) -> ClientParameters:
+    draw = scheduler.stream("client weather")
     submission_bytes_max = draw.choice((2**20 if are_commands_long else 100, 2**20, 2**20))
-    return ClientWeather(
-        links=LinkWeather(
+    return ClientParameters(
+        links=LinkFaultParameters(
             break_rate=draw.choice((0.0, 0.0, 0.01, 0.05)),
             stall_rate=draw.choice((0.0, 0.0, 0.005)),
         ),
@@ -196,6 +195,6 @@ def _draw_clients(world: World, paxos: PaxosOptions, are_commands_long: bool) ->
         burst_max=draw.choice((1, 4)),
         timeouts_s=draw.choice(((math.inf,), (0.1, 0.5, 3.0, math.inf))),
         abandon_rate=draw.choice((0.0, 0.0, 0.05)),
-        submission_bytes_max=min(submission_bytes_max, paxos.queue_bytes_max // 2),  # a longer one never finds room
+        submission_bytes_max=min(submission_bytes_max, paxos.queue_bytes_max // 2),  # larger ones never fit the queue
         restart_rate=draw.choice((0.0, 0.0, 0.05)),
     )

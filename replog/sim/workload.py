@@ -1,13 +1,10 @@
-"""What the simulated clients do: a state machine, and a source of commands and queries for it.
+"""Workloads: a state machine together with generators for its commands and queries.
 
-Pluggable: ``replog sim --state-machine module:Class`` runs any state machine. Its module may offer
-``sim_workload()``, which returns a ``Workload``; otherwise random bytes are its commands, which every state machine
-has to survive.
+``replog sim --state-machine module:Class`` runs any state machine. Its module may define ``sim_workload()``, which
+returns a ``Workload``. Otherwise the commands are random bytes, which every state machine must tolerate.
 
-The workload that comes with a user's state machine, with the mistakes in it told as such.
-
-The checkers know a command by its bytes, and take a cluster that answers nobody for a hanging one: what a workload does
-wrong would look like a fault of the cluster, or like nothing at all.
+A user's workload is validated, and its mistakes raise ``ConfigError``. Without that they would look like cluster bugs
+or go unnoticed, because the checkers identify commands by their bytes and treat missing replies as a hang.
 """
 
 from __future__ import annotations
@@ -27,22 +24,22 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Workload(Protocol):
-    """A state machine and what its clients ask of it."""
+    """A state machine to simulate, with generators for the commands and queries that clients send to it."""
 
     name: str
 
     def machine(self) -> StateMachine:
-        """A fresh machine; one is made for every replica and restart."""
+        """Return a new state machine. This is called for each replica and at each restart."""
 
     def command(self, random: random_module.Random, client: int, number: int) -> bytes:
-        """The ``number``-th command of ``client``; no two commands of a run are equal."""
+        """Return command ``number`` of ``client``. All commands of one simulation must be distinct."""
 
     def query(self, random: random_module.Random, client: int) -> bytes:
-        """Some read."""
+        """Return a query for ``client`` to send."""
 
 
 class Register(StateMachine):
-    """Named registers that remember everything ever written to them: a command run twice shows."""
+    """The built-in state machine: named registers that count their writes, so a command applied twice is visible."""
 
     def __init__(self) -> None:
         self._failures = 0
@@ -50,7 +47,7 @@ class Register(StateMachine):
     def apply(self, state: State, command: Command) -> bytes:
         if command.payload.startswith(b"!"):
             state.put(b"spoiled", command.payload)
-            self._failures += 1  # begins anew with each process, so the texts differ between replicas
+            self._failures += 1  # resets at each restart, so error texts differ between replicas
             raise ValueError("a command that raises leaves nothing behind" + "!" * self._failures)
         if command.payload.startswith(b"?"):
             return self._exit(state)
@@ -72,7 +69,7 @@ class Register(StateMachine):
         raise SystemExit(7)
 
     def _nested(self, state: State, payload: bytes) -> bytes:
-        """JSON about as deep as a stack allows: whether it is too deep must be the same everywhere, also if caught."""
+        """Parse JSON nested close to the recursion limit. All replicas must agree on whether it overflows the stack."""
         try:
             depth = int(payload[1:].partition(b"/")[0])
             json.loads("[" * depth + "]" * depth)
@@ -83,7 +80,7 @@ class Register(StateMachine):
         return b"parsed"
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        """``!name`` raises where that register is empty, and ``?name`` exits there."""
+        """Return the registers with a prefix. If the register is empty, ``!name`` raises and ``?name`` exits."""
         if request[:1] in (b"!", b"?") and view.get(request[1:]) is None:
             raise KeyError(request) if request.startswith(b"!") else SystemExit(7)
         return b";".join(b"%s=%s" % pair for pair in view.scan(request.lstrip(b"!?")))
@@ -96,7 +93,7 @@ class Register(StateMachine):
 
 
 class RegisterWorkload:
-    """The default: a few registers and unique values; some commands and queries raise, exit or use up their stack."""
+    """The default workload: unique writes to five registers. Some requests raise, exit or exhaust the stack."""
 
     name = "register"
 
@@ -120,23 +117,23 @@ class RegisterWorkload:
         return b"%sr%d" % (b"!" if kind < 0.15 else b"?" if kind < 0.2 else b"", random.randrange(5))
 
 
-UNSTEADY: Final = (
+NONDETERMINISM_HINT: Final = (
     "does apply use a clock, the calendar, random numbers, its process, or what it has kept from other commands?"
 )
 
 
 class Findings(msgspec.Struct):
-    """What a state machine did that is no fault of a cluster's, and that whoever wrote it should hear of."""
+    """Exceptions raised by the state machine. They are not violations, but are reported to its author."""
 
     failure: str = ""
-    """Of the first command that failed."""
+    """The exception type and message of the first failed command."""
     queries_failed: int = 0
     query_failure: str = ""
-    """Of the first query that did."""
+    """The exception type and message of the first failed query."""
 
 
 def joined(all_found: Iterable[Findings]) -> Findings:
-    """The first failures, and all counts together."""
+    """Combine findings, keeping the first failure of each kind and adding up the counts."""
     together = Findings()
     for found in all_found:
         together.failure = together.failure or found.failure
@@ -145,16 +142,14 @@ def joined(all_found: Iterable[Findings]) -> Findings:
     return together
 
 
-class Unsteady(StateMachine):
-    """A machine in a process that has no memory for a moment now and then, which must not show in what it answers.
+class FlakyMemoryMachine(StateMachine):
+    """A state machine wrapper that injects transient ``MemoryError``s, which must not affect the results.
 
-    The simulator runs every machine behind one call more, here and wherever it replays a log: so that all of them have
-    the same stack below them.
+    The simulator also uses this wrapper in the replay subprocesses, so that ``apply`` has the same stack depth there.
 
-    Parameters
-    ----------
-    rate: of commands that meet such a moment; the next try never does.
-    findings: is told what the machine does.
+    Args:
+        rate: The probability that a command raises ``MemoryError``. The retry never does.
+        findings: Collects the exceptions that the state machine raises.
     """
 
     def __init__(
@@ -162,17 +157,17 @@ class Unsteady(StateMachine):
     ) -> None:
         self._findings = findings or Findings()
         self.misuse = ""
-        """What ``apply`` returned that is no reply."""
+        """A description of the mistake if ``apply`` has returned something other than bytes, otherwise ""."""
         self._machine = machine
         self._random = random
         self._rate = rate
         self._is_again = False
-        self.moments = 0
+        self.errors_injected = 0
 
     def apply(self, state: State, command: Command) -> bytes:
         if self._rate and not self._is_again and self._random.random() < self._rate:
             self._is_again = True
-            self.moments += 1
+            self.errors_injected += 1
             state.put(b"spoiled", b"before the memory was gone")
             raise MemoryError("a moment without memory")
         self._is_again = False
@@ -198,7 +193,7 @@ class Unsteady(StateMachine):
 
 
 class BytesWorkload:
-    """Random bytes for a state machine that is not known: every command must have a defined outcome."""
+    """Random bytes as commands for a state machine without a workload. Every command must have a defined outcome."""
 
     def __init__(self, name: str, machine: Callable[[], StateMachine]) -> None:
         self.name = name
@@ -212,69 +207,68 @@ class BytesWorkload:
 
 
 COMMAND_BYTES_MAX: Final = 2**20 - 1024
-"""What fits into what a simulated client sends at once."""
+"""The largest command that fits in one submission of a simulated client."""
 
 
 class UsersWorkload:
-    """Satisfies ``Workload``.
+    """A ``Workload`` that validates everything a user's workload returns. Each simulation has its own instance.
 
-    Parameters
-    ----------
-    given: what ``sim_workload()`` of the module ``where`` returned; one for each life.
-    machine: the class that was asked for.
+    Args:
+        given: The result of the user's ``sim_workload()``.
+        machine: The state machine class to test.
+        where: The name of the module that defines ``sim_workload()``.
     """
 
     def __init__(self, given: Workload, machine: type[StateMachine], where: str) -> None:
         self.name = str(getattr(given, "name", where))
         self._given = given
         self._machine = machine
-        self._where = f"sim_workload() of {where}"
+        self._where = f"the workload from {where}.sim_workload()"
         self._made: set[bytes] = set()
         self.machine()
 
     def machine(self) -> StateMachine:
-        """See ``Workload``. Raises ``ConfigError`` if another class than the one that was asked for would be tested."""
-        made = users_own(f"machine() of what {self._where} returns fails", self._given.machine)
+        """Return a new state machine. Raise ``ConfigError`` if it is not an instance of the class to test."""
+        made = users_own(f"machine() of {self._where} fails", self._given.machine)
         if not isinstance(made, self._machine):
             what = f"the class {made.__name__} itself" if isinstance(made, type) else f"a {type(made).__name__}"
             raise ConfigError(
-                f"machine() of what {self._where} returns gives {what}, and {self._machine.__name__} is asked for: let "
-                "it make one of those, or name the other class."
+                f"machine() of {self._where} returned {what}, but must return an instance of "
+                f"{self._machine.__name__}. Fix machine(), or select the other class with --state-machine."
             )
         return made
 
     def command(self, random: random_module.Random, client: int, number: int) -> bytes:
-        """See ``Workload``. Raises ``ConfigError`` for what is no command, or was one before."""
+        """Return the next command. Raise ``ConfigError`` if it is not bytes, is too large or is a duplicate."""
         made = self._given.command(random, client, number)
         if type(made) is not bytes:
-            raise ConfigError(f"command() of what {self._where} returns gives a {type(made).__name__}, not bytes.")
+            raise ConfigError(f"command() of {self._where} must return bytes, not {type(made).__name__}.")
         if len(made) > COMMAND_BYTES_MAX:
             raise ConfigError(
-                f"command() of what {self._where} returns makes one of {len(made):,} bytes; simulated commands have at "
-                f"most {COMMAND_BYTES_MAX:,}."
+                f"command() of {self._where} returned {len(made):,} bytes, but a simulated command must be at most "
+                f"{COMMAND_BYTES_MAX:,} bytes."
             )
         if made in self._made:
             raise ConfigError(
-                f"command() of what {self._where} returns makes {made!r:.100} twice. No two commands of a life may be "
-                "equal, or one that ran twice could not be told: put client and number into each."
+                f"command() of {self._where} returned {made!r:.100} twice. Commands must be unique so that the "
+                "simulator can detect a command that is applied twice. Include client and number in each command."
             )
         self._made.add(made)
         return made
 
     def query(self, random: random_module.Random, client: int) -> bytes:
-        """See ``Workload``. Raises ``ConfigError`` for what is no query."""
+        """Return the next query. Raise ``ConfigError`` if it is not bytes."""
         made = self._given.query(random, client)
         if type(made) is not bytes:
-            raise ConfigError(f"query() of what {self._where} returns gives a {type(made).__name__}, not bytes.")
+            raise ConfigError(f"query() of {self._where} must return bytes, not {type(made).__name__}.")
         return made
 
 
 def load_workload(state_machine: str | None) -> Workload:
-    """The workload for ``module:Class``, or the default one for None.
+    """Return the workload for the state machine ``module:Class``, or the default workload for None.
 
-    Raises
-    ------
-    ConfigError: the name is not of that form, or there is no state machine of that name.
+    Raises:
+        ConfigError: The name is malformed, or the state machine or its workload cannot be loaded.
     """
     if state_machine is None:
         return RegisterWorkload()

@@ -58,8 +58,6 @@ EXCEPTIONS = {
 }
 """Files outside the library that import its internal modules, with the reason."""
 
-TYPING_CYCLE_THROUGH = "replog.sim.host.host"
-
 MODULES = {
     module_of(path): path
     for path in files("replog", "shop_sm")
@@ -100,9 +98,6 @@ def test_imports_point_to_lower_layers(package: str, layers: tuple[tuple[str, ..
 def test_there_is_no_import_cycle() -> None:
     """Imports for the type checker count too."""
     graph = {module: _project_imports(path) for module, path in MODULES.items()}
-    for module in graph:
-        if module.startswith("replog.sim.host."):
-            graph[module].discard(TYPING_CYCLE_THROUGH)
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:

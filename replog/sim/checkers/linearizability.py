@@ -1,8 +1,7 @@
-"""The history as clients saw it, judged twice: in real time while it happens, and against the log at the end.
+"""Checks the clients' history for linearizability, both while it is recorded and against the log at the end.
 
-Linearizable means here: each answer agrees with a replay of the log up to its slot, and an operation that began after
-another one had ended stands above it in the log. Both are checked by place in the log, in O(n log n), never by
-search.
+Each reply must match a replay of the log up to its slot. An operation that started after another one finished must have
+a later log position. Both checks use log positions, so they take O(n log n) time and need no search.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value
-from replog.sim.workload import UNSTEADY, Workload
+from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, State, StateMachine, StateView
 from replog.storage.state.memory_store import MemoryStateStore
 
@@ -38,14 +37,14 @@ from .protocol import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
 
 ATTEMPTS_PER_S_MAX = 100
-"""More than a client that is sent from one node to the next has reason for."""
+"""The retry rate limit for one client. It is higher than a client needs to follow redirects between nodes."""
 LATE_S_MAX = 0.06
-"""How much after its deadline a call may end: a client looks every ``ClientOptions.watch_interval_s``."""
+"""How long after its deadline a call may finish. Clients check deadlines every ``ClientOptions.watch_interval_s``."""
 
 
 @attrs.define(eq=False)
 class Acknowledged:
-    """One answered command."""
+    """A command whose result a client has received."""
 
     session: int
     sequence: int
@@ -53,52 +52,55 @@ class Acknowledged:
     place: Place
     reply: bytes
     is_failed: bool
-    """Then ``reply`` is the error's text, which is for people and need not be the same everywhere."""
+    """Whether the command failed. If so, ``reply`` is the error text, which may differ between replicas."""
 
 
 @attrs.define(eq=False)
 class Answered:
-    """One answered read."""
+    """A read whose result a client has received."""
 
     request: bytes
     applied_through: Slot
     answer: bytes
     is_failed: bool = False
-    """Then ``answer`` is the error's text."""
+    """Whether the query failed. If so, ``answer`` is the error text."""
 
 
 class History:
-    """What clients asked and were told."""
+    """The requests of all clients and the results that they received."""
 
     def __init__(self) -> None:
         self.acknowledged: list[Acknowledged] = []
         self.answered: list[Answered] = []
         self.not_done: set[bytes] = set()
-        """Commands of which a caller was told that they were definitely not done."""
+        """The commands that were reported to their callers as definitely not applied."""
         self._unknown: list[tuple[Call, int, list[object]]] = []
-        """Calls that ended without all of their results, the session, and what was known by then."""
+        """The calls that ended with an unknown outcome, each with its session and the results known at that time."""
         self.forged: set[bytes] = set()
-        """Commands that strangers sent under somebody else's session, and submissions that no client may make."""
+        """The commands that adversaries sent in other clients' sessions, and submissions that no client may make."""
         self._highest: Place = (0, 0)
-        self._again: Counter[tuple[int, int]] = Counter()
+        self._retries: Counter[tuple[int, int]] = Counter()
 
     @property
     def floor(self) -> Place:
-        """The highest place any client has been told of: what begins now must see it."""
+        """The highest log position that any client has observed. An operation that starts now must observe it too."""
         return self._highest
 
     def on_again(self, client: int, now_s: float) -> None:
-        """A client dials or sends again."""
+        """Count a reconnect or resend, and check the client's retry rate."""
         second = (client, int(now_s))
-        self._again[second] += 1
-        if self._again[second] > ATTEMPTS_PER_S_MAX:
+        self._retries[second] += 1
+        if self._retries[second] > ATTEMPTS_PER_S_MAX:
             raise ViolationFound(
-                Violation("bounded retries", f"client {client} tries again {self._again[second]} times in a second")
+                Violation("bounded retries", f"client {client} tries again {self._retries[second]} times in a second")
             )
 
     def on_call_ended(self, call: Call, session: int, floor: Place, now_s: float) -> None:
-        """What a caller is told, each word of which he may rely on: what has a result has run, at that place and behind
-        ``floor``; what is said not to be done never runs; and it is told in time."""
+        """Record the outcome of a call and check the guarantees that its caller relies on.
+
+        A command with a result ran at the reported position, which is after ``floor``. A command reported as not
+        applied never runs. The call ends by its deadline.
+        """
         self._check_deadline(call.deadline_s, now_s)
         self._acknowledge(call, session, range(len(call.payloads)), floor)
         missing = call.results.count(None)
@@ -113,7 +115,7 @@ class History:
             case OutcomeUnknown() | SessionExpired():
                 self._unknown.append((call, session, list(call.results)))
             case error:
-                raise ViolationFound(Violation("whole answers", f"a sound client was told {error!r}"))
+                raise ViolationFound(Violation("whole answers", f"a well-behaved client received {error!r}"))
 
     def _acknowledge(self, call: Call, session: int, indexes: Iterable[int], floor: Place) -> None:
         before: Place = (0, 0)
@@ -133,7 +135,7 @@ class History:
             self.on_acknowledged(Acknowledged(session, sequence, payload, place, reply, is_failed), floor)
 
     def on_read_ended(self, read: Read, floor: Place, now_s: float) -> None:
-        """A read was answered, or nobody could."""
+        """Record a finished read, and check that it met its deadline and has a result or an ``Unavailable`` error."""
         self._check_deadline(read.deadline_s, now_s)
         is_failed = isinstance(read.error, CommandFailed)
         if read.answer is not None and (read.error is None or is_failed):
@@ -145,17 +147,17 @@ class History:
     def _check_deadline(self, deadline_s: float, now_s: float) -> None:
         if now_s > deadline_s + LATE_S_MAX:
             raise ViolationFound(
-                Violation("deadlines", f"what was to end at {deadline_s:.3f} s ended at {now_s:.3f} s")
+                Violation("deadlines", f"a call with its deadline at {deadline_s:.3f} s ended at {now_s:.3f} s")
             )
 
     def take_late(self) -> None:
-        """What came of calls after they had ended is as true."""
+        """Add the results that arrived after their calls had ended, so that they are checked too."""
         for call, session, known in self._unknown:
             late = [index for index, result in enumerate(call.results) if result is not None and known[index] is None]
             self._acknowledge(call, session, late, (0, 0))
 
     def on_acknowledged(self, operation: Acknowledged, floor: Place) -> None:
-        """A command that was asked when ``floor`` had been told ended at its place."""
+        """Record a command's result, checking that it ran after ``floor``, the highest position at its start."""
         if operation.place <= floor:
             raise ViolationFound(
                 Violation(
@@ -167,11 +169,11 @@ class History:
         self.acknowledged.append(operation)
 
     def on_forged(self, payload: bytes) -> None:
-        """A command that must never run, or a whole submission that no node may take."""
+        """Record a forged command that must never run, or a forged submission that no node may admit."""
         self.forged.add(payload)
 
     def on_answered(self, read: Answered, floor: Place | None) -> None:
-        """A read ended; ``floor`` is None for a stale one."""
+        """Record a read's result and check that it reflects ``floor``. ``floor`` is None for a stale read."""
         if floor is not None:
             if read.applied_through < floor[0]:
                 raise ViolationFound(
@@ -185,7 +187,7 @@ class History:
 
 
 class _Counting(StateMachine):
-    """The user's machine, which commands it was given, and what it made of them."""
+    """A state machine wrapper that records each command, its log position and its result."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -195,7 +197,7 @@ class _Counting(StateMachine):
 
     def apply(self, state: State, command: Command) -> bytes:
         place = (command.slot, command.offset)
-        if self.seen.setdefault(command.payload, place) != place:  # at the same one it may have a second try
+        if self.seen.setdefault(command.payload, place) != place:  # a retry at the same position is allowed
             self.doubled.append(command.payload)
         self.ran[place] = Ran(command, b"", True)
         reply = self._machine.apply(state, command)
@@ -211,7 +213,7 @@ class _Counting(StateMachine):
 
 
 def judge(history: History, protocol: ProtocolChecker, workload: Workload, options: SessionOptions) -> list[Violation]:
-    """Replay the whole log once and hold everything that was told against it."""
+    """Replay the whole log and return all violations found by comparing the clients' results with it."""
     history.take_late()
     found: list[Violation] = []
     machine, store = _Counting(workload.machine()), MemoryStateStore()
@@ -232,30 +234,32 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
         if isinstance(batch, Batch):
             taken.subtract(batch.submissions)
             found += sessions.check(slot, batch, outcomes)
-        for _, told, _ in outcomes:
-            if isinstance(told, Replies) and told.slot == slot:
-                for position, reply in enumerate(told.replies):
-                    replies[slot, told.first_offset + position] = _comparable(reply, position in told.failed)
+        for _, reported, _ in outcomes:
+            if isinstance(reported, Replies) and reported.slot == slot:
+                for position, reply in enumerate(reported.replies):
+                    replies[slot, reported.first_offset + position] = _comparable(reply, position in reported.failed)
         digest, _ = protocol.digests.get(slot, (applier.digest, None))
         if digest != applier.digest:
-            found.append(Violation("equal digest", f"the replay of the log differs after slot {slot}: {UNSTEADY}"))
+            found.append(
+                Violation("equal digest", f"the replay of the log differs after slot {slot}: {NONDETERMINISM_HINT}")
+            )
             break
         found += [
             Violation("read agrees with the log", f"{read.request!r} at slot {slot} was answered {read.answer!r}")
             for read in reads.get(slot, ())
-            if _asked(applier, read.request) != _comparable(read.answer, read.is_failed)
+            if _expected_read(applier, read.request) != _comparable(read.answer, read.is_failed)
         ]
     found += [
-        Violation("refused is not done", f"{submission!r} stands {-count} times more in the log than it was taken")
+        Violation("refused is not done", f"{submission!r} is in the log {-count} more times than it was admitted")
         for submission, count in taken.items()
         if count < 0
     ]
     found += [
-        Violation("strangers", f"{submission!r} was taken from a client, who may not say it")
+        Violation("strangers", f"{submission!r} was admitted from a client that may not submit it")
         for submission in sorted(history.forged & protocol.taken.keys())
     ]
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
-    found += _told_wrongly(history, machine.seen, replies)
+    found += _wrong_results(history, machine.seen, replies)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
     assert applier.begin_flush()
     applier.flush()
@@ -267,34 +271,37 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
     return found
 
 
-def _asked(applier: Applier, request: bytes) -> tuple[bytes, bool]:
-    """What a read has to be answered at this place of the log, as ``_comparable`` has it."""
+def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:
+    """Return the expected result of a read at the applier's current slot, in the form that ``_comparable`` returns."""
     try:
         return checked(applier.query(request)), False
     except (Exception, SystemExit):
         return b"", True
 
 
-def _told_wrongly(
+def _wrong_results(
     history: History, ran: dict[bytes, Place], replies: dict[Place, tuple[bytes, bool]]
 ) -> Iterator[Violation]:
-    """Where callers were told something else than what the log gives; ``ran`` is by command."""
+    """Yield a violation for each client result that contradicts the log. ``ran`` maps commands to their positions."""
     for payload in sorted(history.not_done & ran.keys()):
         yield Violation("not done is not done", f"{payload!r} ran; its caller was told that it definitely was not done")
     for payload in sorted(history.forged & ran.keys()):
-        yield Violation("strangers", f"{payload!r} ran in somebody else's session")
+        yield Violation("strangers", f"{payload!r} ran in another client's session")
     places: dict[tuple[int, int], Place] = {}
-    for told in history.acknowledged:
-        if replies.get(told.place) != _comparable(told.reply, told.is_failed) or ran.get(told.payload) != told.place:
+    for reported in history.acknowledged:
+        if (
+            replies.get(reported.place) != _comparable(reported.reply, reported.is_failed)
+            or ran.get(reported.payload) != reported.place
+        ):
             yield Violation(
                 "nothing acknowledged is lost",
-                f"{told.payload!r} was answered {told.reply!r} at {told.place}; it ran at {ran.get(told.payload)}, and "
-                f"the log gives {replies.get(told.place, 'nothing')!r}",
+                f"{reported.payload!r} was answered {reported.reply!r} at {reported.place}; "
+                f"it ran at {ran.get(reported.payload)}, and the log gives {replies.get(reported.place, 'nothing')!r}",
             )
-        if places.setdefault((told.session, told.sequence), told.place) != told.place:
-            yield Violation("exactly once", f"{told.payload!r} was answered at two places")
+        if places.setdefault((reported.session, reported.sequence), reported.place) != reported.place:
+            yield Violation("exactly once", f"{reported.payload!r} was answered at two log positions")
 
 
 def _comparable(reply: bytes, is_failed: bool) -> tuple[bytes, bool]:
-    """An error's text may differ between replicas; that there was one may not."""
+    """Return a result without its error text. Replicas must agree that a command failed, but not on the text."""
     return (b"" if is_failed else reply), is_failed

@@ -1,7 +1,7 @@
-"""Which membership counts what: judged by what was released, proposed and voted for, whatever the nodes think.
+"""Checks that votes are counted under the correct membership, using only released slots, proposals and votes.
 
-A ballot's votes are counted by the set of its era; a slot by the one that is in force there, which follows from the
-slots below it. Both have to be the same one.
+A ballot's era determines the membership that counts its votes. The earlier slots determine the membership in force at a
+slot. A slot is chosen only if these two are the same.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from .violations import violation
 
 
 class _Decided(NamedTuple):
-    """What a quorum made chosen, first."""
+    """The ballot and value checksum with which a quorum first chose a slot."""
 
     ballot: Ballot
     crc: int
 
 
 class MembershipChecker:
-    """The memberships of one life, in order."""
+    """Tracks the sequence of memberships in one simulation and checks the reconfiguration rules."""
 
     def __init__(self, founders: Membership) -> None:
         self.released = [founders]
-        """By era: those that somebody has released."""
+        """The memberships that any node has released, indexed by era."""
         self._proposed: set[Membership] = set()
         self._stops: dict[Ballot, Slot] = {}
         self._highest: dict[Ballot, Slot] = {}
@@ -42,8 +42,8 @@ class MembershipChecker:
         return self.released[-1]
 
     @property
-    def in_sight(self) -> list[Membership]:
-        """Those without whose quorums a cluster may not go on: the newest, the one before, and what may be the next."""
+    def possibly_needed(self) -> list[Membership]:
+        """The memberships whose quorums may be needed: the newest, its predecessor and any proposed successor."""
         return [*self.released[-2:], *(one for one in self._proposed if _follows(one, self.newest))]
 
     def count_changes(self) -> Counter[str]:
@@ -59,19 +59,19 @@ class MembershipChecker:
         return count
 
     def of(self, ballot: Ballot) -> Membership:
-        """Whose quorums count at ``ballot``: linked to the one before by a released change (M3)."""
+        """Return the membership of the ballot's era, checking that a released change created that era (M3)."""
         if ballot.era >= len(self.released):
-            raise violation("eras are linked", f"{ballot} is in use, and nobody has released its membership (M3)")
+            raise violation("eras are linked", f"{ballot} is in use, but no node has released its membership (M3)")
         return self.released[ballot.era]
 
     def on_released(self, record: AcceptedSlot) -> None:
-        """The first release of a slot, after all below it."""
+        """Record a membership change, if ``record`` contains one. Called once for each slot, in log order."""
         membership = decode_membership(record.value)
         if membership is not None and _follows(membership, self.newest):
             self.released.append(membership)
 
     def on_followed(self, node: NodeId, membership: Membership) -> None:
-        """What a node takes for the one in force: compare-and-set was decided by the order of the log alone."""
+        """Check that a node's current membership is the one that the log defines for that version (compare-and-set)."""
         if membership.version > len(self.released) or self.released[membership.version - 1] != membership:
             raise violation(
                 "one set a version",
@@ -79,7 +79,7 @@ class MembershipChecker:
             )
 
     def on_accept_sent(self, message: Accept) -> None:
-        """A leader proposes nothing above its change of members (M1)."""
+        """Check that a leader proposes nothing after its own membership change at the same ballot (M1)."""
         ballot, slot = message.ballot, message.slot
         highest = self._highest[ballot] = max(self._highest.get(ballot, BEFORE_LOG), slot)
         membership = decode_membership(message.value)
@@ -93,7 +93,7 @@ class MembershipChecker:
             )
 
     def on_voted(self, record: AcceptedSlot, holders: Collection[NodeId]) -> None:
-        """Somebody has just come to hold ``record`` as a vote; over all votes a slot has one value and one set."""
+        """Check, after a new vote, that all quorums for a slot agree on its value and its membership."""
         if not self.of(record.ballot).is_quorum(holders):
             return
         first = self._decided.setdefault(record.slot, _Decided(record.ballot, record.crc))
@@ -108,11 +108,11 @@ class MembershipChecker:
             )
 
     def is_chosen(self, slot: Slot) -> bool:
-        """Whether a quorum of the set in force holds ``slot``; asked when all below it are released."""
+        """Return whether a quorum of the current membership holds ``slot``. All earlier slots must be released."""
         decided = self._decided.get(slot)
         return decided is not None and decided.ballot.era == self.newest.era
 
 
 def _follows(membership: Membership, current: Membership) -> bool:
-    """Compare-and-set, as it is meant and not as the core asks it."""
+    """Return whether ``membership`` is the next version. This deliberately does not reuse the core's own check."""
     return membership.version == current.version + 1

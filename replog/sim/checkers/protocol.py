@@ -1,9 +1,7 @@
-"""The checkers: outside, knowing only what was sent, what became durable, what was released and what was answered.
+"""Checks the Paxos invariants from outside the nodes, using only messages, durable writes, released slots and replies.
 
-Each check is a method that is told one fact; a violation is remembered as (checker, sentence) and ends the seed. What
-can only be judged against the whole log is judged at the end, by ``replay`` in history.py.
-
-Whose word a linearizable read is answered on: others have to say after it came that its node still leads.
+Each ``on_*`` method receives one observation. A violation raises ``ViolationFound``, which ends the simulation. Checks
+that need the whole log run at the end, in ``checkers.linearizability``.
 """
 
 from __future__ import annotations
@@ -30,48 +28,50 @@ from .violations import violation
 
 
 class ReadChecker:
-    """What nodes have asked of others before each read came, and when it was answered."""
+    """Checks that a leader confirms its leadership after a linearizable read arrives and before answering it."""
 
     def __init__(self) -> None:
-        self._asked: dict[NodeId, Confirm] = {}
-        """By each node, last."""
-        self._asked_before: dict[tuple[NodeId, int], Confirm | None] = {}
+        self._last_confirm: dict[NodeId, Confirm] = {}
+        """The last Confirm message that each node sent."""
+        self._confirm_before_read: dict[tuple[NodeId, int], Confirm | None] = {}
 
     def on_asked(self, node: NodeId, message: Confirm) -> None:
-        """A node asks whether it still leads; a question that is sent again is the same."""
-        self._asked[node] = message
+        """Record that ``node`` sent a Confirm message. A retransmission equals the original."""
+        self._last_confirm[node] = message
 
     def on_read(self, node: NodeId, read_id: int) -> None:
-        """A read comes to a node."""
-        self._asked_before[node, read_id] = self._asked.get(node)
+        """Record the last Confirm message that ``node`` had sent when a read arrived."""
+        self._confirm_before_read[node, read_id] = self._last_confirm.get(node)
 
     def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
-        """Reads may be answered; a lone voter asks nobody."""
-        asked = self._asked.get(node)
-        before = [self._asked_before.pop((node, read_id)) for read_id in ready.read_ids]
+        """Check that a new Confirm was sent since each ready read arrived. A sole voter needs no confirmation."""
+        asked = self._last_confirm.get(node)
+        before = [self._confirm_before_read.pop((node, read_id)) for read_id in ready.read_ids]
         if len(membership.voters) > 1 and asked in before:
-            raise violation("linearizable read", f"{node_name(node)} answers a read on {asked}, sent before it came")
+            raise violation(
+                "linearizable read", f"{node_name(node)} answers a read using {asked}, sent before the read"
+            )
 
 
 MESSAGES_PER_S, MESSAGES_BURST = 2_000, 1_500
-"""What a node of five may send, at the load of the simulated clients; the burst is what a hanging disk held back."""
+"""The message rate limit for one node of five under simulated load. The burst covers the backlog of a disk stall."""
 
 
 class ProtocolChecker:
-    """What nodes say, write and release, judged against each other."""
+    """Checks that the messages, durable writes and released slots of all nodes are consistent with each other."""
 
     def __init__(self, membership: Membership) -> None:
         self.members = MembershipChecker(membership)
         self.reads = ReadChecker()
         self._begun: dict[Ballot, tuple[NodeId, int]] = {}
-        self._told: set[tuple[NodeId, Slot, Ballot]] = set()
-        self._taught: set[tuple[NodeId, Slot, Ballot]] = set()
+        self._accepts_received: set[tuple[NodeId, Slot, Ballot]] = set()
+        self._learns_received: set[tuple[NodeId, Slot, Ballot]] = set()
         self._held: dict[Slot, dict[Ballot, set[NodeId]]] = {}
         self._chosen: dict[Slot, bytes] = {}
         self._digests: dict[Slot, tuple[bytes, NodeId]] = {}
         self._released: dict[NodeId, Slot] = {}
         self._origin: dict[tuple[Slot, int], Ballot] = {}
-        """The first ballot at which a slot's value, known by its checksum, was durable anywhere."""
+        """For each (slot, value checksum), the ballot at which that value first became durable on any node."""
         self._stamped_through = Slot(0)
         self._newest_stamp = (Slot(0), 0, BALLOT_ZERO)
         self._proposed: dict[tuple[Slot, Ballot], int] = {}
@@ -79,18 +79,18 @@ class ProtocolChecker:
         self.stamp_ms = 0
         """The log time of the newest batch."""
         self.log_time_ahead_max_ms: float | None = None
-        """How far log time may be ahead of the true time; None where a quorum's clocks may be wrong (P11)."""
+        """How far log time may be ahead of true time, or None if a quorum's clocks may be wrong (P11)."""
         self._positions: dict[tuple[NodeId, int], tuple[Slot, ...]] = {}
         self._phase_one = PhaseOneChecker(self.members)
         self.taken: Counter[bytes] = Counter()
-        """How often each submission was taken by some node."""
+        """How many times any node admitted each submission."""
         self.chosen_through = Slot(0)
         self.arrivals: dict[type, Callable[[NodeId, NodeId, Any], None]] = {
             Accept: self.on_accept_arrived,
             Learn: self.on_learn_arrived,
             Promise: self._phase_one.on_promise_arrived,
         }
-        """By kind of message, what is told of its arrival: (target, sender, message)."""
+        """For each message type, the callback to call with (target, sender, message) when such a message arrives."""
 
     @property
     def chosen(self) -> dict[Slot, bytes]:
@@ -99,13 +99,13 @@ class ProtocolChecker:
 
     @property
     def digests(self) -> dict[Slot, tuple[bytes, NodeId]]:
-        """The digest after each slot, and who reached it first."""
+        """The state digest after each slot, and the first node that computed it."""
         return self._digests
 
-    # --- what is sent ---
+    # --- sent messages ---
 
-    def on_sent(self, sender: NodeId, life: int, disk: SimLogStore, message: Message) -> None:
-        """A message leaves a node; ``life`` counts the node's restarts."""
+    def on_sent(self, sender: NodeId, run_number: int, disk: SimLogStore, message: Message) -> None:
+        """Check a message that ``sender`` is sending. ``run_number`` is the number of times the node has started."""
         kind = type(message)
         if kind is Accept:
             self.members.on_accept_sent(message)  # type: ignore[arg-type]
@@ -116,7 +116,7 @@ class ProtocolChecker:
         elif kind is Promise:
             self._check_promise(sender, disk, message)  # type: ignore[arg-type]
         elif kind is Prepare:
-            self._check_prepare(sender, life, disk, message)  # type: ignore[arg-type]
+            self._check_prepare(sender, run_number, disk, message)  # type: ignore[arg-type]
         elif kind is Learn:
             self._check_learn(sender, message)  # type: ignore[arg-type]
             return
@@ -128,7 +128,7 @@ class ProtocolChecker:
         if disk.distrust:
             raise violation(
                 "abstaining is silent",
-                f"{node_name(sender)} says {kind.__name__}, and must not vote: {disk.distrust} (P9)",
+                f"{node_name(sender)} sends {kind.__name__} but must not vote: {disk.distrust} (P9)",
             )
 
     def _check_accepted(self, sender: NodeId, disk: SimLogStore, message: Accepted) -> None:
@@ -139,58 +139,60 @@ class ProtocolChecker:
                     continue
                 raise violation(
                     "durable acceptance",
-                    f"{node_name(sender)} says Accepted {message.ballot} for slot {number}, not on its disk (P1)",
+                    f"{node_name(sender)} sends Accepted {message.ballot} for slot {number} before it is durable (P1)",
                 )
 
     def _check_promise(self, sender: NodeId, disk: SimLogStore, message: Promise) -> None:
         if disk.promise < message.ballot:
             raise violation(
                 "durable promise",
-                f"{node_name(sender)} promises {message.ballot}; its disk remembers only {disk.promise} (P1)",
+                f"{node_name(sender)} promises {message.ballot}; its durable promise is only {disk.promise} (P1)",
             )
         self._phase_one.on_promised(sender, disk, message.ballot, message.chosen_through)
 
-    def _check_prepare(self, sender: NodeId, life: int, disk: SimLogStore, message: Prepare) -> None:
+    def _check_prepare(self, sender: NodeId, run_number: int, disk: SimLogStore, message: Prepare) -> None:
         if disk.promise < message.ballot:
             raise violation(
                 "durable ballot",
-                f"{node_name(sender)} begins {message.ballot}; its disk remembers only {disk.promise} (P1)",
+                f"{node_name(sender)} begins {message.ballot}; its durable promise is only {disk.promise} (P1)",
             )
         if not self.members.of(message.ballot).is_voter(sender):
             raise violation("voters stand", f"{node_name(sender)} begins {message.ballot}, and has no vote there (M3)")
-        first = self._begun.setdefault(message.ballot, (sender, life))
-        if first != (sender, life):
+        first = self._begun.setdefault(message.ballot, (sender, run_number))
+        if first != (sender, run_number):
             raise violation(
-                "one ballot once", f"{message.ballot} is begun again, by life {life} of {node_name(sender)}"
+                "one ballot once", f"{message.ballot} is started again, in run {run_number} of {node_name(sender)}"
             )
         self._phase_one.on_promised(sender, disk, message.ballot, Slot(message.from_slot - 1))
 
     def _check_learn(self, sender: NodeId, message: Learn) -> None:
         for record in message.slots:
-            self._check_chosen(record, "taught is chosen", f"{node_name(sender)} teaches slot {record.slot}", "P8")
+            self._check_chosen(
+                record, "taught is chosen", f"{node_name(sender)} sends slot {record.slot} in a Learn", "P8"
+            )
 
     def _check_chosen(self, record: AcceptedSlot, checker: str, what: str, rule: str) -> None:
-        """Somebody has released this slot, with this value."""
+        """Check that some node has released this slot with the same value."""
         if record.slot not in self._chosen:
-            raise violation(checker, f"{what}, which nobody has taken for chosen ({rule})")
+            raise violation(checker, f"{what}, which no node has released as chosen ({rule})")
         if self._chosen[record.slot] != record.value:
             raise violation(checker, f"{what} with {record.ballot}'s value, which is not the chosen one ({rule})")
 
-    # --- what is told and written ---
+    # --- received messages and durable writes ---
 
     def on_accept_arrived(self, target: NodeId, _sender: NodeId, message: Accept) -> None:
         """An Accept reached a node: only then does a record at this ballot count as its vote."""
-        self._told.add((target, message.slot, message.ballot))
+        self._accepts_received.add((target, message.slot, message.ballot))
 
     def on_learn_arrived(self, target: NodeId, _sender: NodeId, message: Learn) -> None:
-        """A Learn reached a node: from here on its record of such a slot may be a lesson, and is no vote."""
+        """Record that a Learn reached ``target``. Its records of these slots may now be catch-up copies, not votes."""
         for record in message.slots:
-            self._taught.add((target, record.slot, record.ballot))
+            self._learns_received.add((target, record.slot, record.ballot))
 
     def on_durable(
         self, node: NodeId, promise_before: Ballot, write: LogWrite, chosen_before: Slot = BEFORE_LOG
     ) -> None:
-        """A write became durable on ``node``, whose disk remembered ``promise_before`` and ``chosen_before``."""
+        """Check a write that became durable. The ``*_before`` arguments describe the disk before the write."""
         known_through = max(chosen_before, write.chosen_through or BEFORE_LOG)
         for record in {record.slot: record for record in write.slots}.values():
             if record.slot <= known_through:
@@ -206,7 +208,7 @@ class ProtocolChecker:
             self._origin.setdefault((record.slot, record.crc), record.ballot)
             self._proposed[record.slot, record.ballot] = record.crc
             key = (node, record.slot, record.ballot)
-            if key in self._taught or (record.ballot.node != node and key not in self._told):
+            if key in self._learns_received or (record.ballot.node != node and key not in self._accepts_received):
                 continue
             if record.ballot < promise_before:
                 raise violation(
@@ -219,7 +221,7 @@ class ProtocolChecker:
             self.members.on_voted(record, holders)
 
     def on_recovered(self, node: NodeId, before: SimLogStore, found: SimLogStore) -> None:
-        """A node starts: it finds what was durable, or abstains; what its log has come to call chosen it will teach."""
+        """Check that a restarted node recovered all durable data or abstains, and that its chosen slots are correct."""
         for number in range(max(before.chosen_through, found.compacted_through) + 1, found.chosen_through + 1):
             if found.is_intact(Slot(number)):
                 what = f"{node_name(node)} begins with slot {number} known chosen"
@@ -239,22 +241,24 @@ class ProtocolChecker:
                 raise violation("durable stays", f"{node_name(node)} starts without {what}, which was durable (P1)")
 
     def on_read(self, node: NodeId, disk: SimLogStore, first: Slot, found: list[AcceptedSlot]) -> None:
-        """A node reads its log from ``first`` on; of damage it finds nothing."""
+        """Check that a log read starting at ``first`` returns the durable record, or nothing if that is corrupt."""
         record = None if first in disk.damaged else disk.slots.get(first)
         if record != (found[0] if found else None):
-            raise violation("durable is read", f"{node_name(node)} reads slot {first} not as it is on its disk")
+            raise violation(
+                "durable is read", f"{node_name(node)} reads a record for slot {first} that differs from its disk"
+            )
 
-    def on_positions(self, node: NodeId, life: int, positions: tuple[Slot, ...]) -> None:
-        """Where a node stands after a turn; the same positions each time."""
-        before = self._positions.get((node, life), positions)
+    def on_positions(self, node: NodeId, run_number: int, positions: tuple[Slot, ...]) -> None:
+        """Check that none of a node's log positions has decreased since the previous turn of the same process."""
+        before = self._positions.get((node, run_number), positions)
         if positions != before and any(now < then for now, then in zip(positions, before, strict=True)):
             raise violation("positions rise", f"{node_name(node)} goes back from {before} to {positions} (P7)")
-        self._positions[node, life] = positions
+        self._positions[node, run_number] = positions
 
-    # --- what it costs ---
+    # --- resource use ---
 
     def on_measured(self, node: NodeId, sizes: list[Size], messages: int, seconds: float) -> None:
-        """What a node keeps in memory, and what it has sent in some time, however it was hurt."""
+        """Check that a node's memory use and message rate stay within their limits, regardless of faults."""
         for size in sizes:
             if size.count > size.count_max:
                 raise violation(
@@ -263,21 +267,21 @@ class ProtocolChecker:
         if messages > MESSAGES_BURST + MESSAGES_PER_S * seconds:
             raise violation("bounded messages", f"{node_name(node)} sends {messages} messages in {seconds:.3f} s")
 
-    # --- what is released and applied ---
+    # --- released and applied slots ---
 
     def on_released(self, node: NodeId, record: AcceptedSlot, disk: SimLogStore) -> None:
-        """A node treats a slot as chosen."""
+        """Check that a slot that ``node`` treats as chosen has a quorum, has one value and is durable locally."""
         known = self._chosen.get(record.slot)
         if known is None:
             if not self.members.is_chosen(record.slot):
                 raise violation(
                     "chosen by a quorum",
-                    f"{node_name(node)} takes slot {record.slot} for chosen; no quorum holds it at one ballot (P5)",
+                    f"{node_name(node)} treats slot {record.slot} as chosen; no quorum holds it at one ballot (P5)",
                 )
             if crc32c(record.value) != record.crc:
                 raise violation(
                     "damage is not chosen",
-                    f"{node_name(node)} takes a damaged value of slot {record.slot} for chosen (P10)",
+                    f"{node_name(node)} treats a corrupt value of slot {record.slot} as chosen (P10)",
                 )
             self._chosen[record.slot] = record.value
             self.members.on_released(record)
@@ -285,11 +289,11 @@ class ProtocolChecker:
         elif known is not record.value and known != record.value:
             raise violation(
                 "one value a slot",
-                f"{node_name(node)} takes another value for slot {record.slot} than was taken before (P5)",
+                f"{node_name(node)} releases a second, different value for slot {record.slot} (P5)",
             )
         held = disk.slots.get(record.slot)
         is_in_state = record.slot <= disk.compacted_through  # an installed state overtook the write
-        is_damaged = record.slot in disk.damaged  # since it became durable: another fault, that the node meets later
+        is_damaged = record.slot in disk.damaged  # corrupted after it became durable: a separate fault
         if not is_in_state and not is_damaged and (held is None or held.value != record.value):
             raise violation(
                 "released is durable", f"{node_name(node)} releases slot {record.slot}, which is not on its disk (P7)"
@@ -297,11 +301,11 @@ class ProtocolChecker:
         self._released[node] = record.slot
 
     def on_stamped(self, record: AcceptedSlot, true_ms: float) -> None:
-        """A slot was released somewhere at ``true_ms``: log time never falls and never runs ahead (P11).
+        """Check that the log time of a slot released at ``true_ms`` neither decreases nor is in the future (P11).
 
-        A later leader has to adopt what earlier ballots left (P4), each of which knew only its own values of the slots
-        below. So a stamp may be older than one of a later ballot, or than one for whose slot its own ballot had another
-        value.
+        A new leader must adopt values from earlier ballots (P4), and each of those ballots knew only its own values for
+        the lower slots. A timestamp may therefore be lower than that of an earlier slot in two cases: the earlier slot
+        comes from a later ballot, or this slot's ballot had proposed a different value for it.
         """
         if record.slot <= self._stamped_through:
             return
@@ -329,7 +333,7 @@ class ProtocolChecker:
         return self._released.get(node, Slot(0))
 
     def on_applied(self, node: NodeId, slot: Slot, digest: bytes) -> None:
-        """A state machine stands after ``slot`` with ``apply.digest``."""
+        """Check that all nodes have the same state digest after applying ``slot``."""
         known = self._digests.setdefault(slot, (digest, node))
         if known[0] != digest:
             raise violation(
@@ -339,18 +343,18 @@ class ProtocolChecker:
 
 
 class _Holding(NamedTuple):
-    """What one acceptor's disk held below a ballot when it first promised that ballot."""
+    """The chosen position and accepted values on an acceptor's disk when it first promised a ballot."""
 
     chosen_through: Slot
     accepted: dict[Slot, AcceptedSlot]
 
 
 class PhaseOneChecker:
-    """What a leader proposes is what the disks of some quorum of its promises held (P3, P4).
+    """Checks that a leader's proposals follow from the accepted values of some quorum of its promises (P3, P4).
 
-    It knows whose promise has arrived before the first proposal, not which of them the leader went by; so every quorum
-    among them is a way to explain its proposals, until one of these can't come from it. A disk counts as it was at the
-    first promise of a ballot: below that ballot nothing is accepted there afterwards.
+    The checker knows which promises arrived before the first proposal, but not which ones the leader used. It treats
+    every quorum of them as a candidate, and discards a candidate when a proposal contradicts it. It uses each disk's
+    content at the time of the first promise, because an acceptor accepts nothing at a lower ballot afterwards.
     """
 
     def __init__(self, members: MembershipChecker) -> None:
@@ -361,7 +365,7 @@ class PhaseOneChecker:
         self._adopted_through: dict[Ballot, Slot] = {}
 
     def on_promised(self, node: NodeId, disk: SimLogStore, ballot: Ballot, chosen_through: Slot) -> None:
-        """A promise leaves a node, or the candidate's own: its Prepare, which rests on it."""
+        """Record a node's accepted values at its first promise of ``ballot``. Sending a Prepare counts as one."""
         held = self._held.setdefault(ballot, {})
         if node in held:
             return
@@ -377,12 +381,12 @@ class PhaseOneChecker:
             self._arrived[ballot] = {node}
 
     def on_promise_arrived(self, target: NodeId, sender: NodeId, message: Promise) -> None:
-        """A piece of a promise reached its candidate."""
+        """Record that at least one part of a Promise has reached the candidate."""
         if target == message.ballot.node and message.ballot in self._arrived:
             self._arrived[message.ballot].add(sender)
 
     def on_accept_sent(self, message: Accept) -> None:
-        """Above what phase 1 found a value is new, and free."""
+        """Check a proposal against the candidate quorums. Slots above those found in phase 1 may have any value."""
         ballot, slot = message.ballot, message.slot
         if slot > self._adopted_through.get(ballot, slot):
             return
@@ -399,11 +403,11 @@ class PhaseOneChecker:
         self._quorums[ballot] = explained
 
     def _begin(self, ballot: Ballot) -> None:
-        """The first proposal: whoever's promise has come by now may have counted."""
+        """At a ballot's first proposal, list all quorums of the voters whose promises have arrived."""
         held, membership = self._held.get(ballot, {}), self._members.of(ballot)
         nodes = [node for node in self._arrived.get(ballot, ()) if membership.is_voter(node)]
         self._quorums[ballot] = [
-            _together([held[node] for node in quorum])
+            _merge([held[node] for node in quorum])
             for count in range(membership.quorum_count, len(nodes) + 1)
             for quorum in combinations(sorted(nodes), count)
         ]
@@ -411,8 +415,8 @@ class PhaseOneChecker:
         self._adopted_through[ballot] = max(through, default=Slot(0))
 
 
-def _together(holdings: list[_Holding]) -> _Holding:
-    """For each slot the acceptance with the highest ballot."""
+def _merge(holdings: list[_Holding]) -> _Holding:
+    """Merge the acceptors' data, keeping the value with the highest ballot for each slot."""
     accepted: dict[Slot, AcceptedSlot] = {}
     for holding in holdings:
         for slot, record in holding.accepted.items():
@@ -422,9 +426,10 @@ def _together(holdings: list[_Holding]) -> _Holding:
 
 
 def _explains(quorum: _Holding, message: Accept, membership: Membership) -> bool:
-    """Whether a leader that went by these disks may propose that.
+    """Return whether a leader that used the promises of ``quorum`` may send this proposal.
 
-    A change of members that stands ends what is adopted, and one below something of a higher ballot is void (M4).
+    A valid membership change is the last slot that the leader adopts. A change is void if a later slot has a higher
+    ballot (M4).
     """
     held = quorum.accepted.get(message.slot)
     if message.slot <= quorum.chosen_through:

@@ -1,10 +1,8 @@
-"""What each slot tells its clients, worked out a second time, from nothing but the log and what the state machine did.
+"""An independent model of client sessions, which computes the messages that each slot must send to clients.
 
-The replay of the log runs the Applier that the replicas run, so a mistake that it makes everywhere alike would be
-judged by itself. This model shares the words with it and no line of code. It does not know how many commands find room
-in a slot: that it takes from the state machine, which was given so many.
-
-Never: ask the Applier.
+The final log replay uses the same ``Applier`` as the replicas, so it cannot detect a bug that all of them share. This
+model shares only message types with the ``Applier`` and never calls it. It does not model how many commands fit in a
+slot, and takes that from the commands that the state machine received.
 """
 
 from __future__ import annotations
@@ -27,21 +25,21 @@ from replog.state_machine import Command
 from .violations import Violation
 
 Place = tuple[int, int]
-Told = tuple[object, ...]
-"""A key and what was told under it; answers one by one."""
+SessionOutput = tuple[object, ...]
+"""A session key followed by one message, or by one command's reply, sent to that session's client."""
 
 
 NEWCOMERS = 6
-"""More than half of the places in a small table."""
+"""The number of sessions to open in the final check. It is more than half of a small session table."""
 
 
 class Ran(NamedTuple):
-    """A command, as the state machine was given it, and what came of it."""
+    """A command as the state machine received it, and its result."""
 
     command: Command
     reply: bytes
     is_failed: bool
-    """Then there is no reply: an error's text may differ between replicas."""
+    """Whether the command failed. If so, ``reply`` is empty, because error texts may differ between replicas."""
 
 
 @attrs.define(eq=False)
@@ -49,43 +47,42 @@ class _Session:
     key: bytes
     used_ms: int
     ran: list[Ran] = attrs.Factory(list)
-    """By sequence number, the first of which is 1."""
+    """The session's executed commands, in sequence order starting at sequence number 1."""
     acknowledged_below: int = 1
 
 
 class SessionModel:
-    """All open sessions of one log.
+    """The expected state of all open sessions of one log.
 
-    Parameters
-    ----------
-    ran: by place; filled by whoever runs the state machine.
+    Args:
+        ran: The executed commands by log position. The caller fills it while it runs the state machine.
     """
 
     def __init__(self, ran: Mapping[Place, Ran]) -> None:
         usual = SessionOptions()
         self._sessions_max, self._idle_max_s = usual.sessions_max, usual.session_idle_max_s
-        """In force until the log says others."""
+        """The default session limits, which apply until a log entry changes them."""
         self._ran = ran
         self._time_ms = 0
         self._offset = 0
-        """The next place in the slot."""
+        """The next command offset in the current slot."""
         self._open: dict[int, _Session] = {}
-        """Least recently used first."""
+        """The open sessions by number, least recently used first."""
 
     def check(self, slot: Slot, batch: Batch, outcomes: Iterable[Outcome]) -> Iterator[Violation]:
-        """Hold what the next batch told against what it has to tell."""
-        told = list(self._one_by_one(outcomes))
-        expected = list(self._expected(slot, batch, told.copy()))
-        for said, due in zip_longest(told, expected, fillvalue="nothing"):
-            if said != due:
-                yield Violation("sessions", f"slot {slot} tells {said!s:.500}; by the log it is {due!s:.500}")
+        """Compare the outcomes of the next batch with the model's, and yield a violation for the first difference."""
+        actual = list(self._one_by_one(outcomes))
+        expected = list(self._expected(slot, batch, actual.copy()))
+        for output, due in zip_longest(actual, expected, fillvalue="nothing"):
+            if output != due:
+                yield Violation("sessions", f"slot {slot} sends {output!s:.500}; expected {due!s:.500}")
                 return
 
     def questions(self) -> Iterator[Batch]:
-        """What is asked when a life is over, to see more of what it has left than its clients did.
+        """Yield extra batches that probe the session table after the simulation has ended.
 
-        Each client asks again from the middle of what it was last answered. Then others come, the first of them again
-        and again, until somebody has to go.
+        First each session resends the second half of its unacknowledged commands. Then new sessions are opened, the
+        first of them repeatedly, to force evictions.
         """
         for number, session in self._open.items():
             last = len(session.ran)
@@ -99,7 +96,7 @@ class SessionModel:
     def _batch(self, *submissions: Submission) -> Batch:
         return Batch(self._time_ms, [msgspec.msgpack.encode(one) for one in submissions])
 
-    def _one_by_one(self, outcomes: Iterable[Outcome]) -> Iterator[Told]:
+    def _one_by_one(self, outcomes: Iterable[Outcome]) -> Iterator[SessionOutput]:
         for key, message, _ in outcomes:
             if not isinstance(message, Replies):
                 yield key, message
@@ -110,7 +107,7 @@ class SessionModel:
                 answer = ran and Ran(ran.command, b"" if is_failed else reply, is_failed)
                 yield key, message.session, message.first_sequence + position, answer
 
-    def _expected(self, slot: Slot, batch: Batch, told: list[Told]) -> Iterator[Told]:
+    def _expected(self, slot: Slot, batch: Batch, actual: list[SessionOutput]) -> Iterator[SessionOutput]:
         time_ms = self._time_ms = max(self._time_ms, batch.time_ms)
         since_ms = time_ms - 1000 * self._idle_max_s
         self._open = {number: session for number, session in self._open.items() if session.used_ms >= since_ms}
@@ -118,7 +115,7 @@ class SessionModel:
         for data in batch.submissions:
             match decode_submission(data):
                 case Commands() as commands:
-                    yield from self._answers(slot, commands, told)
+                    yield from self._answers(slot, commands, actual)
                 case OpenSession(key):
                     yield key, SessionOpened(key, self._enter(key, slot << 20 | self._offset))
                     self._offset += 1
@@ -139,8 +136,10 @@ class SessionModel:
         self._open[number] = session
 
     def _enter(self, key: bytes, place: int) -> int:
-        """The number of the key's session. Where a new one is too many another goes: one that has run nothing, or else
-        the least recently used one."""
+        """Return the session number for ``key``, opening a session if there is none.
+
+        If the table is full, evict another session that has run no command, or else the least recently used one.
+        """
         for number, session in self._open.items():
             if session.key == key:
                 self._use(number, session)
@@ -151,9 +150,12 @@ class SessionModel:
             del self._open[unused[0] if unused[0] != place else next(iter(self._open))]
         return place
 
-    def _answers(self, slot: Slot, asked: Commands, told: list[Told]) -> Iterator[Told]:
-        """Each command is run once, in order; asked for again it has the answer that it had, until the client has
-        acknowledged that: then it may be gone."""
+    def _answers(self, slot: Slot, asked: Commands, actual: list[SessionOutput]) -> Iterator[SessionOutput]:
+        """Yield the expected replies to a submission of commands.
+
+        Each command runs once, in order. A resent command gets its original reply, which may be dropped once the client
+        has acknowledged it.
+        """
         session = self._find(asked.session, asked.key)
         if session is None:
             yield asked.key, SessionGone(asked.session)
@@ -166,18 +168,18 @@ class SessionModel:
                     given = self._ran.get((slot, self._offset))
                     if given is None or given.command.session != asked.session:
                         break
-                    if (asked.key, SequenceGap(asked.session, sequence, asked.acknowledged_below)) in told:
-                        break  # there was no room for it yet: a later submission of this slot has run it
+                    if (asked.key, SequenceGap(asked.session, sequence, asked.acknowledged_below)) in actual:
+                        break  # it did not fit here, and a later submission in this slot ran it
                     command = Command(payload, slot, self._offset, asked.session, self._time_ms)
                     ran.append(given._replace(command=command))
                     self._offset += 1
                 answer = asked.key, asked.session, sequence, ran[sequence - 1]
-                if sequence >= session.acknowledged_below or answer in told:
+                if sequence >= session.acknowledged_below or answer in actual:
                     yield answer
             session.acknowledged_below = max(session.acknowledged_below, acknowledged_below)
             self._use(asked.session, session)
         if len(ran) + 1 < asked.first_sequence + len(asked.payloads):
             gap = asked.key, SequenceGap(asked.session, len(ran) + 1, asked.acknowledged_below)
-            if gap in told:
-                told.remove(gap)
+            if gap in actual:
+                actual.remove(gap)
             yield gap

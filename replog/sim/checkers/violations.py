@@ -1,4 +1,4 @@
-"""Broken promises, as the checkers tell them."""
+"""The types with which checkers report a violated invariant."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 
 class Violation(NamedTuple):
-    """One broken promise."""
+    """A violated invariant: the name of the checker and a one-sentence description."""
 
     checker: str
     sentence: str
 
 
 class ViolationFound(Exception):
-    """Ends a seed at the moment of its first violation."""
+    """Raised to end a simulation at its first violation."""
 
     def __init__(self, violation: Violation) -> None:
         super().__init__(f"{violation.checker}: {violation.sentence}")
@@ -21,5 +21,5 @@ class ViolationFound(Exception):
 
 
 def violation(checker: str, sentence: str) -> ViolationFound:
-    """To be raised."""
+    """Return a ``ViolationFound`` for the caller to raise."""
     return ViolationFound(Violation(checker, sentence))

@@ -1,6 +1,8 @@
-"""Simulated strangers: they reach every node, guess every session's number and read every key in the log. They hold no
-secret but their own, and those of clients whose name is proved. Nothing they send may be run, opened or closed under
-somebody else's name, and no node may take from them what holds for all sessions.
+"""Simulated malicious clients that try to use other clients' sessions.
+
+An adversary can reach every node and knows every session number and key. It holds its own secret and the secrets of
+clients that authenticate with a certificate. No node may open, use or close another client's session for it, or accept
+cluster-wide session settings from it.
 """
 
 from __future__ import annotations
@@ -18,43 +20,43 @@ from replog.sim.checkers.linearizability import History
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.host.client_port import SimLink
 from replog.sim.host.host import Host
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
 
 if TYPE_CHECKING:
     from .client import Client
 
 _SETTINGS_SHARE = 0.1
-"""Of its visits, on which it says what holds for all sessions, too."""
+"""The fraction of attempts in which the adversary also sends cluster-wide session settings."""
 
 
-class Stranger:
-    """Somebody who pretends now and then to be one of the clients."""
+class Adversary:
+    """A client that impersonates other clients at random times."""
 
     def __init__(
         self,
         number: int,
-        world: World,
+        scheduler: Scheduler,
         hosts: dict[NodeId, Host],
         history: History,
         victims: list[Client],
         mean_gap_s: float,
     ) -> None:
         self.count: Counter[str] = Counter()
-        self._world = world
+        self._scheduler = scheduler
         self._hosts = hosts
         self._links: dict[NodeId, SimLink] = {}
         self._history = history
         self._victims = victims
         self._mean_gap_s = mean_gap_s
-        self._random: random_module.Random = world.stream(f"stranger {number}")
-        self._settings_random = world.stream(f"settings of stranger {number}")
+        self._random: random_module.Random = scheduler.stream(f"stranger {number}")
+        self._settings_random = scheduler.stream(f"settings of stranger {number}")
         self.name = "client/stranger"
         self._secret = self._random.randbytes(16)
         self._key = session_key(self._secret, self.name)
 
     def start(self) -> None:
-        self._world.after(self._random.expovariate(1.0 / self._mean_gap_s), self._intrude)
+        self._scheduler.after(self._random.expovariate(1.0 / self._mean_gap_s), self._intrude)
 
     def _intrude(self) -> None:
         self.start()
@@ -65,10 +67,10 @@ class Stranger:
             self.count[f"stranger_{type(submission).__name__}"] += 1
             stolen = victim.identity.secret if victim.name else b""
             secret = self._random.choice((self._secret, self._secret, stolen))
-            told: list[ClientMessage] = [Submit(victim.session, msgspec.msgpack.encode(submission), secret)]
+            messages: list[ClientMessage] = [Submit(victim.session, msgspec.msgpack.encode(submission), secret)]
             if self._settings_random.random() < _SETTINGS_SHARE:
-                told.append(self._settings())
-            self._link(host).receive(told)
+                messages.append(self._settings())
+            self._link(host).receive(messages)
 
     def _link(self, host: Host) -> SimLink:
         link = self._links.get(host.node)
@@ -77,7 +79,7 @@ class Stranger:
         return link
 
     def _forged(self, victim: Client) -> Submission:
-        """The victim's session under the stranger's own key, or under the victim's."""
+        """Return a submission for the victim's session that uses either the adversary's key or the victim's."""
         key = self._random.choice((self._key, victim.identity.key))
         match self._random.randrange(4):
             case 0:
@@ -90,19 +92,19 @@ class Stranger:
         return Commands(victim.session, first, first, [payload], key)
 
     def _settings(self) -> Submit:
-        """Other ones for everybody's sessions, under a key whose secret it holds."""
+        """Return a request to change the cluster-wide session settings, made with the adversary's own valid key."""
         self.count["stranger_SessionSettings"] += 1
         settings = msgspec.msgpack.encode(SessionSettings(1, 1, 1, self._key))
         self._history.on_forged(settings)
         return Submit(0, settings, self._secret)
 
-    # --- ``client_doors.FarEnd`` ---
+    # --- FarEnd ---
 
     def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
-        """It may be told that there is no such session of its own, and nothing of anybody else's."""
+        """Check that the node sends only refusals and public information, and nothing from another client's session."""
         for message in messages:
             if not isinstance(message, SessionGone | SubmissionRefused | NotLeader | Pong | MembersChanged):
-                raise ViolationFound(Violation("strangers", f"a stranger was told {message!r}"))
+                raise ViolationFound(Violation("strangers", f"an unauthorized client received {message!r}"))
 
     def on_closed(self) -> None:
         pass

@@ -1,5 +1,7 @@
-"""Simulated programs, each with the client that real ones have: they submit, alone and in groups, read in both ways,
-give up, and begin anew. What they are told goes into the history.
+"""Simulated applications that use the production client protocol.
+
+They submit single commands and groups, make linearizable and stale reads, cancel calls and restart. Every result is
+recorded in the ``History``.
 """
 
 from __future__ import annotations
@@ -21,39 +23,39 @@ from replog.paxos.membership import Membership
 from replog.sim.checkers.linearizability import History
 from replog.sim.checkers.session_model import Place
 from replog.sim.host.host import Host
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.sim.workload import Workload
 
-from .io_loop import SimTraffic
-from .links import LinkWeather
+from .io_loop import SimIoLoop
+from .links import LinkFaultParameters
 
-RESTART_LOOK_S = 0.25
+RESTART_CHECK_S = 0.25
 READS_MAX = 2
 
 
 @attrs.define(kw_only=True)
-class ClientWeather:
-    """How clients behave, and what happens to their links."""
+class ClientParameters:
+    """The behaviour of the simulated clients and the faults on their connections."""
 
-    links: LinkWeather
+    links: LinkFaultParameters
     options: ClientOptions
     think_s: float = 0.01
     burst_max: int = 4
     outstanding_max: int = 8
     group_rate: float = 0.3
-    """Bursts that are one call."""
+    """The probability that a burst of commands is submitted as a single call."""
     read_rate: float = 0.3
     stale_rate: float = 0.3
     timeouts_s: Sequence[float] = (0.1, 0.5, 3.0, math.inf)
     abandon_rate: float = 0.0
-    """Chances to ask that a caller takes to leave one of his calls instead."""
+    """The probability that a client cancels a pending call instead of making a new request."""
     submission_bytes_max: int = 2**20
     restart_rate: float = 0.0
-    """Programs that end, in order or not, and begin anew: so many in each ``RESTART_LOOK_S``."""
+    """The probability, every ``RESTART_CHECK_S`` seconds, that the application exits or crashes and then restarts."""
 
 
 class _Call(Call):
-    """A call, and what its caller had heard before."""
+    """A call, with the highest log position that any client had observed when the call started."""
 
     __slots__ = ("floor",)
 
@@ -63,142 +65,142 @@ class _Call(Call):
 
 
 class Client:
-    """One program after the other, under one name."""
+    """A simulated application that keeps its client identity across restarts."""
 
     def __init__(
         self,
         number: int,
-        world: World,
+        scheduler: Scheduler,
         hosts: dict[NodeId, Host],
         history: History,
         workload: Workload,
-        weather: ClientWeather,
+        parameters: ClientParameters,
     ) -> None:
         self.number = number
         self.name = f"client/{number}" if number % 2 else ""
-        """Whose certificate it holds; every other one has none."""
-        self.is_asking = True
-        """Whether it goes on asking for new things."""
+        """The client identity from its certificate. Even-numbered clients have no certificate."""
+        self.is_active = True
+        """Whether the client still makes new requests."""
         self.answered = 0
         self.reads_linearizable = 0
         self.reads_stale = 0
         self.count: Counter[str] = Counter()
-        """What went wrong for it, and what it did about that, by kind."""
-        self._world = world
+        """The errors and recovery actions of this client, by kind."""
+        self._scheduler = scheduler
         self._hosts = hosts
         self._history = history
         self._workload = workload
-        self._weather = weather
-        self._random: random_module.Random = world.stream(f"client {number}")
+        self._parameters = parameters
+        self._random: random_module.Random = scheduler.stream(f"client {number}")
         self._calls: dict[_Call, None] = {}
         self._reads: dict[Read, Place] = {}
         self._command_number = 0
         self.next_sequence = 1
-        """As far as a stranger can know it."""
+        """The next sequence number, as an adversary could infer it from the log."""
         self._begin_program()
 
     def _begin_program(self) -> None:
-        self._traffic = SimTraffic(
-            self._world,
+        self._io_loop = SimIoLoop(
+            self._scheduler,
             self._hosts,
-            self._weather.links,
-            self._weather.options,
+            self._parameters.links,
+            self._parameters.options,
             self._random,
             self._on_ended,
-            lambda: self._history.on_again(self.number, self._world.now_s),
+            lambda: self._history.on_again(self.number, self._scheduler.now_s),
             self.count,
             self.name,
         )
-        self._traffic.session.limit(self._weather.submission_bytes_max)
+        self._io_loop.session.limit(self._parameters.submission_bytes_max)
 
     @property
     def session(self) -> int:
-        return self._traffic.session.number
+        return self._io_loop.session.number
 
     @property
     def identity(self) -> Identity:
-        """Its session's key and secret."""
-        return self._traffic.session.identity
+        """The key and secret of the client's session."""
+        return self._io_loop.session.identity
 
     @property
     def is_idle(self) -> bool:
-        """Whether everything it asked has ended, and the client has nothing left to bring to its end."""
-        return not self._calls and not self._reads and not self._traffic.is_waited_for
+        """Whether all calls and reads have finished and the client protocol has no pending work."""
+        return not self._calls and not self._reads and not self._io_loop.is_waited_for
 
-    def find_again(self, membership: Membership, up: Collection[NodeId]) -> None:
-        """See ``SimTraffic``."""
-        self._traffic.find_again(membership, up)
+    def refresh_endpoints(self, membership: Membership, up: Collection[NodeId]) -> None:
+        """Give the client the current member addresses if it knows none of the nodes in ``up``."""
+        self._io_loop.refresh_endpoints(membership, up)
 
     def start(self) -> None:
-        self._world.after(self._random.random() * self._weather.think_s, self._think)
-        if self._weather.restart_rate:
-            self._world.after(RESTART_LOOK_S, self._maybe_restart)
+        self._scheduler.after(self._random.random() * self._parameters.think_s, self._think)
+        if self._parameters.restart_rate:
+            self._scheduler.after(RESTART_CHECK_S, self._maybe_restart)
 
-    # --- asking ---
+    # --- requests ---
 
     def _think(self) -> None:
-        if not self.is_asking:
+        if not self.is_active:
             return
-        random, weather = self._random, self._weather
-        self._world.after(random.expovariate(1.0 / weather.think_s), self._think)
-        if weather.abandon_rate and self._calls and random.random() < weather.abandon_rate:
+        random, parameters = self._random, self._parameters
+        self._scheduler.after(random.expovariate(1.0 / parameters.think_s), self._think)
+        if parameters.abandon_rate and self._calls and random.random() < parameters.abandon_rate:
             self._abandon(random.choice(list(self._calls)))
-        elif random.random() < weather.read_rate:
+        elif random.random() < parameters.read_rate:
             self._ask_read()
         else:
             self._ask_commands()
 
     def _ask_commands(self) -> None:
-        random, weather = self._random, self._weather
-        room = weather.outstanding_max - sum(len(call.payloads) for call in self._calls)
-        count = min(room, random.randint(1, weather.burst_max))
+        random, parameters = self._random, self._parameters
+        room = parameters.outstanding_max - sum(len(call.payloads) for call in self._calls)
+        count = min(room, random.randint(1, parameters.burst_max))
         if count <= 0:
             return
         payloads = []
         for _ in range(count):
             self._command_number += 1
             payloads.append(self._workload.command(random, self.number, self._command_number))
-        is_group = count > 1 and random.random() < weather.group_rate
+        is_group = count > 1 and random.random() < parameters.group_rate
         deadline_s, floor = self._deadline_s(), self._history.floor
         calls = [_Call(group, deadline_s, floor) for group in ([payloads] if is_group else [[one] for one in payloads])]
         for call in calls:
             self._begin(call)
-        self._traffic.stir()
+        self._io_loop.wake_up()
 
     def _begin(self, call: _Call) -> None:
         self._calls[call] = None
         try:
-            self._traffic.session.add(call)
+            self._io_loop.session.add(call)
         except Overloaded as error:
             call.error = error
             self._on_ended(call)
 
     def _ask_read(self) -> None:
         if len(self._reads) < READS_MAX:
-            is_stale = self._random.random() < self._weather.stale_rate
+            is_stale = self._random.random() < self._parameters.stale_rate
             request = self._workload.query(self._random, self.number)
             read = Read(request, self._deadline_s(), is_stale=is_stale)
             self._reads[read] = self._history.floor
-            self._traffic.read(read)
-            self._traffic.stir()
+            self._io_loop.read(read)
+            self._io_loop.wake_up()
 
     def _deadline_s(self) -> float:
-        return self._world.now_s + self._random.choice(self._weather.timeouts_s)
+        return self._scheduler.now_s + self._random.choice(self._parameters.timeouts_s)
 
     def _abandon(self, call: _Call) -> None:
-        """Whoever waited for it was cancelled, and hears nothing."""
+        """Cancel a call. Its caller receives no result."""
         self.count["client_abandoned"] += 1
-        self._traffic.session.forsake(call)
+        self._io_loop.session.forsake(call)
         del self._calls[call]
 
-    # --- being told ---
+    # --- results ---
 
     def _on_ended(self, ended: _Call | Read) -> None:
         if isinstance(ended, Read):
             self._on_read_ended(ended)
             return
         del self._calls[ended]
-        self._history.on_call_ended(ended, self.session, ended.floor, self._world.now_s)
+        self._history.on_call_ended(ended, self.session, ended.floor, self._scheduler.now_s)
         done = len(ended.payloads) - ended.results.count(None)
         self.answered += done
         if done:
@@ -207,7 +209,7 @@ class Client:
             self.count[f"client_call_{type(ended.error).__name__}"] += 1
 
     def _on_read_ended(self, read: Read) -> None:
-        self._history.on_read_ended(read, self._reads.pop(read), self._world.now_s)
+        self._history.on_read_ended(read, self._reads.pop(read), self._scheduler.now_s)
         if read.answer is None:
             self.count["client_read_Unavailable"] += 1
             return
@@ -218,14 +220,14 @@ class Client:
         else:
             self.reads_linearizable += 1
 
-    # --- beginning anew ---
+    # --- restarts ---
 
     def _maybe_restart(self) -> None:
-        if not self.is_asking:
+        if not self.is_active:
             return
-        self._world.after(RESTART_LOOK_S, self._maybe_restart)
-        if self._random.random() < self._weather.restart_rate:
+        self._scheduler.after(RESTART_CHECK_S, self._maybe_restart)
+        if self._random.random() < self._parameters.restart_rate:
             is_killed = self._random.random() < 0.5
             self.count["client_killed" if is_killed else "client_left"] += 1
-            self._traffic.leave(is_killed=is_killed)
+            self._io_loop.leave(is_killed=is_killed)
             self._begin_program()

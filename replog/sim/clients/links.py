@@ -1,8 +1,8 @@
-"""Simulated links between clients and nodes.
+"""Simulated connections between clients and nodes.
 
-A link is reliable and in order for as long as it lasts, as TCP's are: nothing on it is lost, doubled or overtaken.
-What it can do is stall, and break. Each end hears of that when it likes, and what arrives there later is lost: so the
-client may be at another node, or at the same one again, while what it sent before is still on its way.
+Like TCP, a connection never loses, duplicates or reorders frames, but it can stall or break. Each end notices a break
+after its own random delay and discards frames that arrive later. A client may therefore have reconnected, to any node,
+while its earlier frames are still in flight.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ import attrs
 
 from replog.paxos.ballot import NodeId
 from replog.sim.host.host import Host
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, NodeMessage
 from replog.wire.link_progress import Flow
 
 STALL_S_MAX = 1.0
-LATE_WORD_S_MAX = 0.4
-"""How long an end may take a broken link for a sound one."""
+DETECTION_DELAY_S_MAX = 0.4
+"""The longest time that one end may need to notice a broken connection."""
 
 
 @attrs.define(kw_only=True)
-class LinkWeather:
-    """What happens to clients' links; rates are per frame, in either direction."""
+class LinkFaultParameters:
+    """The latency and fault rates of client connections. Each rate is a probability per frame, in either direction."""
 
     delay_s: float = 0.0003
     break_rate: float = 0.0
@@ -35,7 +35,7 @@ class LinkWeather:
 
 
 class LinkUser(Protocol):
-    """The client that has made a link."""
+    """The callbacks through which a connection notifies the client that opened it."""
 
     name: str
 
@@ -47,17 +47,16 @@ class LinkUser(Protocol):
 
 
 class ClientLink:
-    """The client's end, and all there is between it and the node's; satisfies ``client_doors.FarEnd``.
+    """The client's end of a connection and the network path to the node. Implements ``FarEnd``.
 
-    Parameters
-    ----------
-    count: where is counted what the weather did.
+    Args:
+        count: Counts the injected connection faults, by kind.
     """
 
     def __init__(
         self,
-        world: World,
-        weather: LinkWeather,
+        scheduler: Scheduler,
+        faults: LinkFaultParameters,
         random: random_module.Random,
         count: Counter[str],
         host: Host,
@@ -67,91 +66,91 @@ class ClientLink:
         self.name = user.name
         self._bytes_received = self._frames_sent = self._frames_arrived = 0
         self.is_closed = False
-        """At this end; what arrives is nobody's."""
-        self._world = world
-        self._weather = weather
+        """Whether the client's end is closed. Frames that arrive afterwards are discarded."""
+        self._scheduler = scheduler
+        self._faults = faults
         self._random = random
         self._count = count
         self._user = user
         self._sent_through_s = self._received_through_s = 0.0
-        """When the last frame arrives there, and here."""
+        """The arrival times of the last frame sent to the node and of the last frame sent to the client."""
         reach = host.driver.following.reach
         self.members, self.version = reach.told, reach.version
-        """What the node says of them when it greets."""
+        """The member list and membership version that the node reports in its handshake."""
         self.is_leading = host.driver.replica.is_leading
-        """And of itself."""
+        """Whether the node reports in its handshake that it is the leader."""
         self._node_end = host.open_client(self)
-        self._bring(user.on_greeted, self)
+        self._to_client(user.on_greeted, self)
 
     # --- the client ---
 
     @property
     def flow(self) -> Flow:
-        """What is sent counts by frames."""
+        """The connection's progress counters. Outgoing data is counted in frames instead of bytes."""
         return Flow(self._bytes_received, self._frames_arrived, self._frames_sent - self._frames_arrived)
 
     def send(self, messages: list[ClientMessage]) -> None:
-        """As one frame."""
+        """Send ``messages`` to the node as one frame."""
         self._frames_sent += 1
-        self._take(self._arrive, messages)
-        self._suffer()
+        self._to_node(self._arrive, messages)
+        self._inject_faults()
 
     def _arrive(self, messages: list[ClientMessage]) -> None:
         self._frames_arrived += 1
         self._node_end.receive(messages)
 
     def close(self) -> None:
-        """The node hears of it behind what was sent."""
+        """Close the client's end. The node is notified after the frames that were already sent."""
         self.is_closed = True
-        self._take(self._node_end.on_left)
+        self._to_node(self._node_end.on_left)
 
-    # --- ``client_doors.FarEnd`` ---
+    # --- FarEnd ---
 
     def carry(self, messages: list[NodeMessage], frame_bytes: int) -> None:
-        self._bring(self._hear, messages, frame_bytes)
-        self._suffer()
+        self._to_client(self._receive, messages, frame_bytes)
+        self._inject_faults()
 
     def on_closed(self) -> None:
-        self._bring(self._lose)
+        self._to_client(self._lose)
 
     def on_killed(self) -> None:
-        self._world.after(self._late_word_s(), self._lose)
+        self._scheduler.after(self._detection_delay_s(), self._lose)
 
-    # --- on the way ---
+    # --- delivery and faults ---
 
-    def _suffer(self) -> None:
-        weather, random = self._weather, self._random.random
-        if weather.break_rate and random() < weather.break_rate:
+    def _inject_faults(self) -> None:
+        faults, random = self._faults, self._random.random
+        if faults.break_rate and random() < faults.break_rate:
             self.tear()
-        if weather.stall_rate and random() < weather.stall_rate:
+        if faults.stall_rate and random() < faults.stall_rate:
             self._count["client_link_stalled"] += 1
-            until_s = self._world.now_s + STALL_S_MAX * random()
+            until_s = self._scheduler.now_s + STALL_S_MAX * random()
             self._sent_through_s = max(self._sent_through_s, until_s)
             self._received_through_s = max(self._received_through_s, until_s)
 
     def tear(self) -> None:
-        """The link breaks somewhere between the two."""
+        """Break the connection. Each end notices after its own random delay."""
         self._count["client_link_broken"] += 1
-        self._world.after(self._late_word_s(), self._lose)
-        self._world.after(self._late_word_s(), self._node_end.end)
+        self._scheduler.after(self._detection_delay_s(), self._lose)
+        self._scheduler.after(self._detection_delay_s(), self._node_end.end)
 
-    def _late_word_s(self) -> float:
-        return self._delay_s() if self._random.random() < 0.7 else LATE_WORD_S_MAX * self._random.random()
+    def _detection_delay_s(self) -> float:
+        return self._delay_s() if self._random.random() < 0.7 else DETECTION_DELAY_S_MAX * self._random.random()
 
     def _delay_s(self) -> float:
-        return self._weather.delay_s * (0.5 + self._random.random())
+        return self._faults.delay_s * (0.5 + self._random.random())
 
-    def _take(self, act: Callable[..., None], *arguments: Any) -> None:
-        """To the node."""
-        self._sent_through_s = max(self._world.now_s + self._delay_s(), self._sent_through_s + 1e-9)
-        self._world.after(self._sent_through_s - self._world.now_s, act, *arguments)
+    def _to_node(self, act: Callable[..., None], *arguments: Any) -> None:
+        """Schedule ``act`` at the node's end, after all earlier deliveries in that direction."""
+        self._sent_through_s = max(self._scheduler.now_s + self._delay_s(), self._sent_through_s + 1e-9)
+        self._scheduler.after(self._sent_through_s - self._scheduler.now_s, act, *arguments)
 
-    def _bring(self, act: Callable[..., None], *arguments: Any) -> None:
-        """To the client."""
-        self._received_through_s = max(self._world.now_s + self._delay_s(), self._received_through_s + 1e-9)
-        self._world.after(self._received_through_s - self._world.now_s, act, *arguments)
+    def _to_client(self, act: Callable[..., None], *arguments: Any) -> None:
+        """Schedule ``act`` at the client's end, after all earlier deliveries in that direction."""
+        self._received_through_s = max(self._scheduler.now_s + self._delay_s(), self._received_through_s + 1e-9)
+        self._scheduler.after(self._received_through_s - self._scheduler.now_s, act, *arguments)
 
-    def _hear(self, messages: list[NodeMessage], frame_bytes: int) -> None:
+    def _receive(self, messages: list[NodeMessage], frame_bytes: int) -> None:
         if not self.is_closed:
             self._bytes_received += frame_bytes
             self._user.on_frame(self, messages)

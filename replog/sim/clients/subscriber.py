@@ -1,7 +1,7 @@
-"""Simulated followers of the log: what one is told is the chosen log, slot after slot, without a gap.
+"""Simulated log readers, which check that they receive the chosen slots in order and without gaps.
 
-A follower reads at one node after the other and asks for more as it takes what it is given. Where a node has let go of
-the slot that is next, it goes on above that node's floor.
+A reader moves between nodes and grants more flow-control credit as it consumes entries. If a node has compacted the
+next slot, the reader continues after that node's compaction point.
 """
 
 from __future__ import annotations
@@ -12,48 +12,53 @@ from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.values import genesis_of
 from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from replog.sim.host.host import Host
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import Entries, Follow, LogEntry, MembersChanged, NodeMessage, NotLeader, Pong
 
-from .links import ClientLink, LinkWeather
+from .links import ClientLink, LinkFaultParameters
 
 DELAY_S = 0.0003
-PATIENCE_S = 0.3
+IDLE_TIMEOUT_S = 0.3
 
 
 class Follower:
-    """Reads the log as it grows; satisfies ``client_links.LinkUser``."""
+    """A client that tails the log. Implements ``LinkUser``."""
 
     name = ""
 
     def __init__(
-        self, number: int, world: World, hosts: dict[NodeId, Host], weather: LinkWeather, checker: ProtocolChecker
+        self,
+        number: int,
+        scheduler: Scheduler,
+        hosts: dict[NodeId, Host],
+        faults: LinkFaultParameters,
+        checker: ProtocolChecker,
     ) -> None:
-        self._world = world
+        self._scheduler = scheduler
         self._hosts = hosts
-        self._weather = weather
+        self._faults = faults
         self._checker = checker
-        self._random = world.stream(f"follower {number}")
+        self._random = scheduler.stream(f"follower {number}")
         self._credit_max = self._random.choice((1, 7, 1024))
         self._credit = 0
         self.link: ClientLink | None = None
         self._node = self._random.choice(sorted(hosts))
-        self._heard_at_s = 0.0
+        self._received_at_s = 0.0
         self.next_slot = Slot(1)
         self.count: Counter[str] = Counter()
-        """What happened to it, by kind."""
+        """The faults and recovery actions of this reader, by kind."""
 
     def start(self) -> None:
         self._connect()
         self._watch()
 
     def reach_only(self, nodes: set[NodeId]) -> None:
-        """From here on only these nodes can be reached."""
+        """Restrict the reader to ``nodes`` and reconnect to one of them."""
         self._hosts = {node: host for node, host in self._hosts.items() if node in nodes}
         self._move()
 
     def has_seen(self, last: Slot, members: frozenset[NodeId]) -> bool:
-        """Whether it has read up to ``last``, or waits for a slot that only a member that stays away may still have."""
+        """Return whether the reader has passed ``last``, or needs a slot that only an unreachable member may have."""
         if self.next_slot > last:
             return True
         reached = [host.disk for node, host in self._hosts.items() if node in members]
@@ -62,12 +67,12 @@ class Follower:
         )
 
     def _watch(self) -> None:
-        """Whoever is silent although there is more may be gone, or behind."""
-        is_silent = self._world.now_s - self._heard_at_s > PATIENCE_S
+        """Switch to a random node if the current one sends nothing although more slots are chosen."""
+        is_silent = self._scheduler.now_s - self._received_at_s > IDLE_TIMEOUT_S
         if is_silent and self.next_slot <= self._checker.chosen_through:
             self.count["follower_moved"] += 1
             self._move()
-        self._world.after(PATIENCE_S * (0.5 + self._random.random()), self._watch)
+        self._scheduler.after(IDLE_TIMEOUT_S * (0.5 + self._random.random()), self._watch)
 
     def _move(self) -> None:
         self._node = self._random.choice(sorted(self._hosts))
@@ -77,31 +82,31 @@ class Follower:
         if self.link is not None:
             self.link.close()
             self.link = None
-        self._heard_at_s = self._world.now_s
+        self._received_at_s = self._scheduler.now_s
         self._credit = 0
         host = self._hosts[self._node]
         if host.is_up and not host.is_foreign:
-            self.link = ClientLink(self._world, self._weather, self._random, self.count, host, self)
+            self.link = ClientLink(self._scheduler, self._faults, self._random, self.count, host, self)
 
     def _ask(self, link: ClientLink, more: int) -> None:
-        """So many may be under way beside those that are."""
+        """Grant the node credit for ``more`` additional entries."""
         self._credit += more
         link.send([Follow(self.next_slot, more)])
 
-    # --- ``client_links.LinkUser`` ---
+    # --- LinkUser ---
 
     def on_greeted(self, link: ClientLink) -> None:
-        """The node can be asked."""
+        """Subscribe to the log once the handshake is complete."""
         if link is self.link:
             self._ask(link, self._credit_max)
 
     def on_lost(self, link: ClientLink) -> None:
-        """At the same node, over another link."""
+        """Reconnect to the same node."""
         if link is self.link:
-            self._world.after(DELAY_S, self._connect)
+            self._scheduler.after(DELAY_S, self._connect)
 
     def on_frame(self, link: ClientLink, messages: list[NodeMessage]) -> None:
-        """What a node tells of the log."""
+        """Check and consume the log entries in a frame."""
         for message in messages:
             if link is self.link and not isinstance(message, Pong | MembersChanged):
                 self._receive(link, message)
@@ -111,25 +116,25 @@ class Follower:
             self._move()
             return
         if not isinstance(message, Entries):
-            raise ViolationFound(Violation("a follower sees the log", f"a follower was told {message!r}"))
-        self._heard_at_s = self._world.now_s
+            raise ViolationFound(Violation("a follower sees the log", f"a log reader received {message!r}"))
+        self._received_at_s = self._scheduler.now_s
         if message.genesis:
-            self._check_began(message.genesis)
+            self._check_genesis(message.genesis)
             return
         if not message.entries:
-            self._begin_anew(message.compacted_through)
+            self._skip_compacted(message.compacted_through)
             return
         for entry in message.entries:
             self._take(entry)
-        self._ask(link, len(message.entries))  # what it has taken: the node may have promised less
+        self._ask(link, len(message.entries))  # return only the used credit: the node may have capped the grant
 
-    def _check_began(self, genesis: bytes) -> None:
+    def _check_genesis(self, genesis: bytes) -> None:
         chosen = self._checker.chosen
         if genesis != next(filter(None, (genesis_of(chosen[slot]) for slot in sorted(chosen)))):
-            what = f"{node_name(self._node)} says that the log began with another batch than it did"
+            what = f"{node_name(self._node)} reports the wrong first batch of the log"
             raise ViolationFound(Violation("a follower sees the log", what))
 
-    def _begin_anew(self, compacted_through: Slot) -> None:
+    def _skip_compacted(self, compacted_through: Slot) -> None:
         if compacted_through < self.next_slot:
             what = f"slot {self.next_slot} is gone, as the log is compacted through {compacted_through}"
             raise ViolationFound(Violation("a follower sees the log", f"{node_name(self._node)} says that {what}"))
@@ -138,11 +143,11 @@ class Follower:
         self._connect()
 
     def _take(self, entry: LogEntry) -> None:
-        """The next slot, as it was chosen."""
+        """Check that ``entry`` is the next slot, has the chosen value and is within the granted credit."""
         self._credit -= 1
         if entry.slot != self.next_slot or self._checker.chosen.get(entry.slot) != entry.value or self._credit < 0:
             wanted = f"slot {self.next_slot} was next, {self._credit + 1} were asked for"
             raise ViolationFound(
-                Violation("a follower sees the log", f"{node_name(self._node)} tells slot {entry.slot}; {wanted}")
+                Violation("a follower sees the log", f"{node_name(self._node)} sends slot {entry.slot}; {wanted}")
             )
         self.next_slot = Slot(self.next_slot + 1)

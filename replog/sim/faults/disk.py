@@ -1,7 +1,7 @@
-"""What is done to disks: slow, full, failing, damaged, wiped; the log's and the state's.
+"""Disk faults for the log and the state store: slow, full, failing, corrupt and wiped disks.
 
-What no cluster could survive is not done: a majority keeps its promises, and of what is damaged in the chosen part
-somebody keeps an intact copy or a state beyond it.
+Only survivable faults are injected. A majority always keeps its promises. For each corrupt chosen slot, some node keeps
+an intact copy or a durable state that includes the slot.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.sim.host.host import Host
-from replog.sim.host.options import DiskWeather
+from replog.sim.host.options import DiskFaultParameters
 
 from .targets import FaultTargets
 
 
 class DiskFaults:
-    """Each strikes once when it is called, and says whether there was anything to strike."""
+    """The disk faults. Each function in ``kinds`` and ``lasting`` returns whether it injected its fault."""
 
-    def __init__(self, ground: FaultTargets) -> None:
-        self._ground = ground
-        self._world = ground.world
-        self._hosts = ground.hosts
-        self._random = ground.random
-        self._room = ground.world.stream("room on the log's disk")
+    def __init__(self, targets: FaultTargets) -> None:
+        self._targets = targets
+        self._scheduler = targets.scheduler
+        self._hosts = targets.hosts
+        self._random = targets.random
+        self._space_random = targets.scheduler.stream("room on the log's disk")
         self.lost: set[NodeId] = set()
-        """Whose votes are gone for good."""
+        """The nodes that have permanently lost promises or accepted values."""
         self.kinds: dict[str, Callable[[], bool]] = {
             "slow_disk": self._slow_disk,
             "stalled_disk": self._stalled_disk,
@@ -43,64 +43,64 @@ class DiskFaults:
             "full_state": self._full_state,
             "cut_jobs": self._cut_jobs,
         }
-        """Faults that keep clients waiting for as long as they last, and so belong to fewer lives."""
+        """The faults that block clients while they last. Fewer simulations enable these."""
 
-    def _weather_for_a_while(self, host: Host, weather: DiskWeather) -> bool:
-        host.weather = weather
-        self._ground.after(self._ground.while_s(), self._calm, host)
+    def _inject_temporarily(self, host: Host, faults: DiskFaultParameters) -> bool:
+        host.faults = faults
+        self._targets.after(self._targets.random_duration_s(), self._clear, host)
         return True
 
-    def _calm(self, host: Host) -> None:
-        host.weather = DiskWeather()
+    def _clear(self, host: Host) -> None:
+        host.faults = DiskFaultParameters()
 
     def _slow_disk(self) -> bool:
-        return self._weather_for_a_while(
-            self._ground.some_host(), DiskWeather(write_s=self._random.choice((0.005, 0.05)))
+        return self._inject_temporarily(
+            self._targets.some_host(), DiskFaultParameters(write_s=self._random.choice((0.005, 0.05)))
         )
 
     def _stalled_disk(self) -> bool:
-        return self._weather_for_a_while(
-            self._ground.some_host(), DiskWeather(stall_rate=0.5, stall_s=self._random.choice((0.5, 3.0)))
+        return self._inject_temporarily(
+            self._targets.some_host(), DiskFaultParameters(stall_rate=0.5, stall_s=self._random.choice((0.5, 3.0)))
         )
 
     def _full_disk(self) -> bool:
-        """Nearly full, or really."""
-        weather = DiskWeather(is_full=True, has_no_room=self._room.random() < 0.5)
-        return self._weather_for_a_while(self._ground.some_host(), weather)
+        """Make one node's log disk nearly full or completely full."""
+        faults = DiskFaultParameters(is_full=True, has_no_room=self._space_random.random() < 0.5)
+        return self._inject_temporarily(self._targets.some_host(), faults)
 
     def _full_everywhere(self) -> bool:
-        """Equal disks under equal load; room comes back node by node. Rarely: meanwhile no command is taken."""
+        """Fill all disks, as equal load would, and free them one by one. This blocks all commands, so it is rare."""
         if self._random.random() < 0.8:
             return False
         for host in self._hosts.values():
-            self._weather_for_a_while(host, DiskWeather(is_full=True))
+            self._inject_temporarily(host, DiskFaultParameters(is_full=True))
         return True
 
     def _hanging_state(self) -> bool:
-        return self._weather_for_a_while(self._ground.some_host(), DiskWeather(is_state_hanging=True))
+        return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_hanging=True))
 
     def _full_state(self) -> bool:
-        return self._weather_for_a_while(self._ground.some_host(), DiskWeather(is_state_full=True))
+        return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_full=True))
 
     def _cut_jobs(self) -> bool:
-        """Crashes before or after any step of a flush, a transfer or an install."""
-        return self._weather_for_a_while(
-            self._ground.some_host(), DiskWeather(job_crash_rate=self._random.choice((0.05, 0.3)))
+        """Make a node crash at random steps of state flushes, snapshot transfers and snapshot installs."""
+        return self._inject_temporarily(
+            self._targets.some_host(), DiskFaultParameters(job_crash_rate=self._random.choice((0.05, 0.3)))
         )
 
     def _failing_write(self) -> bool:
-        self._ground.some_host().disk.fail_next_write()
+        self._targets.some_host().disk.fail_next_write()
         return True
 
     def _aimed_crashes(self) -> bool:
         rate = self._random.choice((0.05, 0.3))
-        return self._weather_for_a_while(
-            self._ground.some_host(), DiskWeather(crash_before_rate=rate, crash_after_rate=rate)
+        return self._inject_temporarily(
+            self._targets.some_host(), DiskFaultParameters(crash_before_rate=rate, crash_after_rate=rate)
         )
 
     def _damaged_record(self) -> bool:
-        """In the chosen part, where it can be repaired."""
-        host = self._ground.some_host()
+        """Corrupt the record of a chosen slot, if the cluster can repair it."""
+        host = self._targets.some_host()
         disk = host.disk
         slots = sorted(slot for slot in disk.slots if disk.is_repairable(slot))
         if host.node in self.lost or not slots:
@@ -110,7 +110,7 @@ class DiskFaults:
         if not self.is_recoverable(self.healthy):
             disk.undamage(slot)
             return False
-        self._world.say(f"-- slot {slot} of {node_name(host.node)} is damaged")
+        self._scheduler.trace_line(f"-- slot {slot} of {node_name(host.node)} is damaged")
         return True
 
     @property
@@ -118,38 +118,38 @@ class DiskFaults:
         return set(self._hosts) - self.lost
 
     def is_recoverable(self, nodes: set[NodeId]) -> bool:
-        """Whether ``nodes`` can go on among themselves: what is damaged on one is intact on another, or applied."""
+        """Return whether ``nodes`` form a quorum that has every corrupt slot intact or durably applied on some node."""
         hosts = [self._hosts[node] for node in nodes]
-        return self._ground.is_quorum(nodes) and all(
+        return self._targets.is_quorum(nodes) and all(
             any(other.disk.is_intact(slot) or other.durable_through >= slot for other in hosts)
             for host in hosts
             for slot in host.disk.damaged
         )
 
     def _lose(self, host: Host, reason: str, act: Callable[[], None]) -> bool:
-        """A node loses what it can't do without, unless too many have."""
+        """Crash ``host`` and destroy its voting state with ``act``, unless the cluster could not survive the loss."""
         left = self.healthy - {host.node}
-        if not self.is_recoverable(left) or not self._ground.may_be_left(left):
+        if not self.is_recoverable(left) or not self._targets.survives_pending_changes(left):
             return False
         self.lost.add(host.node)
         host.crash(reason)
         act()
-        self._ground.after(0.05, self._ground.restart, host)
+        self._targets.after(0.05, self._targets.restart, host)
         return True
 
     def _damaged_promise(self) -> bool:
-        host = self._ground.some_host()
+        host = self._targets.some_host()
         return self._lose(host, "its promise is damaged", host.disk.damage_promise)
 
     def _damaged_acceptance(self) -> bool:
-        """Above what is known chosen: nobody can say what the node had voted for. In its log, or in its journal."""
-        host = self._ground.some_host()
+        """Corrupt a log or journal record that is not known to be chosen, so that the node's vote is unrecoverable."""
+        host = self._targets.some_host()
         slots = sorted(slot for slot in host.disk.slots if slot > host.disk.chosen_through)
         return bool(slots) and self._lose(
             host, f"its acceptance of slot {slots[0]} is damaged", lambda: host.disk.damage(slots[0])
         )
 
     def _wiped_disk(self) -> bool:
-        """A node comes back with an empty disk under its old id: the others must refuse it."""
-        host = self._ground.some_host()
+        """Restart a node with an empty disk under its old id. The other nodes must refuse it."""
+        host = self._targets.some_host()
         return self._lose(host, "its disk is wiped", lambda: host.replace_disk(b"wiped"))

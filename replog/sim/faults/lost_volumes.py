@@ -22,45 +22,45 @@ that cannot be detected."""
 class VolumeFaults:
     """Reformats a majority of the founders once per run, and later attaches their original volumes again."""
 
-    def __init__(self, ground: FaultTargets, disks: DiskFaults) -> None:
-        self._ground = ground
+    def __init__(self, targets: FaultTargets, disks: DiskFaults) -> None:
+        self._targets = targets
         self._disks = disks
-        self._random = ground.world.stream("volumes")
-        self._has_struck = False
+        self._random = targets.scheduler.stream("volumes")
+        self._was_injected = False
         self.detached: list[tuple[Host, SimDisk, MemoryStateStore]] = []
         """The original volumes of the nodes that are running reformatted."""
 
     def reformat_majority(self) -> bool:
         """Inject the fault if a founder with data is reachable, and return whether it was injected."""
-        ground = self._ground
-        founding = next(iter(ground.hosts.values())).disk.identity.membership
-        founders = [ground.hosts[node] for node in founding.voters if node not in self._disks.lost]
-        if self._has_struck or len(founders) <= founding.quorum_count:
+        targets = self._targets
+        founding = next(iter(targets.hosts.values())).disk.identity.membership
+        founders = [targets.hosts[node] for node in founding.voters if node not in self._disks.lost]
+        if self._was_injected or len(founders) <= founding.quorum_count:
             return False
         survivor, *victims = self._random.sample(founders, founding.quorum_count + 1)
-        is_reachable = all(ground.network.can_connect(survivor.node, victim.node) for victim in victims)
+        is_reachable = all(targets.network.can_connect(survivor.node, victim.node) for victim in victims)
         if not (survivor.is_up and survivor.disk.chosen_through and is_reachable):
             return False
-        self._has_struck = True
+        self._was_injected = True
         if self._random.random() < 0.5:
             survivor.pause()
-            ground.after(DURATION_S * self._random.random(), survivor.resume)
+            targets.after(DURATION_S * self._random.random(), survivor.resume)
         for host in victims:
             host.crash("its volume is lost, and a new one is formatted")
             self.detached.append((host, host.disk, host.store))
             host.replace_disk(REFORMATTED_INCARNATION)
         for host in victims:
-            ground.restart(host)
-        ground.after(DURATION_S, self.reattach)
+            targets.restart(host)
+        targets.after(DURATION_S, self.reattach)
         return True
 
     def reattach(self) -> None:
         """Start the reformatted nodes on their original volumes."""
         for host, disk, store in self.detached:
             host.crash("its original volume was found")
-            self._ground.world.say(f"-- {node_name(host.node)} gets its original volume back")
+            self._targets.scheduler.trace_line(f"-- {node_name(host.node)} gets its original volume back")
             host.disk, host.store = disk, store
-            disk.log.slots_free = 0 if host.weather.has_no_room else math.inf
+            disk.log.slots_free = 0 if host.faults.has_no_room else math.inf
         for host, _, _ in self.detached:
-            self._ground.restart(host)
+            self._targets.restart(host)
         self.detached.clear()

@@ -1,6 +1,6 @@
-"""What is done to the membership: any set of one to five voters out of all nodes, by way of learners.
+"""Random membership changes towards any set of one to five voters. New nodes join as learners first.
 
-Never: ask for what an operator could not ask for.
+Only requests that an operator could make are used.
 """
 
 from __future__ import annotations
@@ -14,38 +14,38 @@ from .targets import FaultTargets
 
 VOTERS_MAX = 5
 REJOIN_RATE = 0.5
-"""Of all times that members are changed."""
+"""The probability that a membership change attempt is followed by an attempt to rejoin a lost node."""
 
 
 class MemberFaults:
-    """Strikes beside all other faults, at a pace of its own."""
+    """Requests membership changes at random times, independently of the other faults."""
 
-    def __init__(self, ground: FaultTargets, disks: DiskFaults) -> None:
-        self._ground = ground
+    def __init__(self, targets: FaultTargets, disks: DiskFaults) -> None:
+        self._targets = targets
         self._disks = disks
-        self._random = ground.world.stream("members")
+        self._random = targets.scheduler.stream("members")
         self._target: set[NodeId] = set()
-        """Who is to vote, once all of them are learners that have caught up."""
+        """The intended voters. New nodes are promoted once they have caught up as learners."""
         self._tries_left = 0
-        self._rejoins = ground.world.stream("rejoins")
+        self._rejoins = targets.scheduler.stream("rejoins")
         self._mean_gap_s = self._random.choice((0.03, 0.1, 0.3))
-        witnesses, founders = ground.world.stream("witnesses"), ground.membership.members
+        witnesses, founders = targets.scheduler.stream("witnesses"), targets.membership.members
         rate = witnesses.choice((0.0, 0.5))
-        self._witnesses = {node for node in ground.hosts if node not in founders and witnesses.random() < rate}
-        """Who joins as one, if it joins."""
+        self._witnesses = {node for node in targets.hosts if node not in founders and witnesses.random() < rate}
+        """The nodes that become witnesses if they join."""
 
     def start(self) -> None:
-        self._ground.after(self._random.expovariate(1 / self._mean_gap_s), self._strike)
+        self._targets.after(self._random.expovariate(1 / self._mean_gap_s), self._inject)
 
-    def _strike(self) -> None:
-        self._ground.count["change_members"] += self._change_members()
+    def _inject(self) -> None:
+        self._targets.count["change_members"] += self._change_members()
         if self._rejoins.random() < REJOIN_RATE:
-            self._ground.count["rejoined"] += self._rejoin()
+            self._targets.count["rejoined"] += self._rejoin()
         self.start()
 
     def _change_members(self) -> bool:
-        """Ask whoever leads, or thinks so, for the next step to the target; it may be refused, and asked again."""
-        leading = self._ground.leading()
+        """Ask a node that believes it is the leader for the next change towards the target. The node may refuse."""
+        leading = self._targets.leading()
         if not leading:
             return False
         leader = self._random.choice(leading)
@@ -54,7 +54,7 @@ class MemberFaults:
         lost = self._target.intersection(self._disks.lost)
         is_over = not self._tries_left or self._target == set(current.voters)
         if is_over or not self._can_join(current, self._target) or lost - leader.replica.peers_abstaining:
-            self._draw_target(current)  # of a disk that was lost this moment no leader can know (M10)
+            self._draw_target(current)  # a leader cannot know yet about a disk that was just lost (M10)
         self._tries_left -= 1
         newcomers = self._target.difference(current.members)
         if newcomers:
@@ -66,15 +66,19 @@ class MemberFaults:
         if_version = self._random.choice((None, current.version, current.version - 1))
         described = tuple(self._described(node) for node in sorted(newcomers))
         asked = ChangeMembers(tuple(sorted(voters)), tuple(sorted(learners)), if_version, described)
-        self._ground.world.say(f"-- {node_name(leader.node)} is asked for the voters {asked.voters}, {asked.learners}")
-        self._ground.on_asked(voters)
+        self._targets.scheduler.trace_line(
+            f"-- {node_name(leader.node)} is asked for the voters {asked.voters}, {asked.learners}"
+        )
+        self._targets.on_asked(voters)
         leader.put(asked)
         return True
 
     def _rejoin(self) -> bool:
-        """A node that distrusts its log goes on under a new name, with its state and an empty log; its old name leaves
-        and the new one comes in one change."""
-        leading, hosts = self._ground.leading(), self._ground.hosts
+        """Rejoin a node with an untrusted log under a new id, keeping its state and starting with an empty log.
+
+        A single membership change removes the old id and adds the new one.
+        """
+        leading, hosts = self._targets.leading(), self._targets.hosts
         if not leading or leading[0].replica is None:
             return False
         leader, current = leading[0], leading[0].replica.membership
@@ -85,7 +89,7 @@ class MemberFaults:
         if not olds or not news:
             return False
         old, new = self._rejoins.choice(olds), self._rejoins.choice(news)
-        self._ground.world.say(f"-- {node_name(old.node)} becomes {node_name(new.node)}")
+        self._targets.scheduler.trace_line(f"-- {node_name(old.node)} becomes {node_name(new.node)}")
         old.crash("it is to rejoin")
         new.crash("another one takes its name")
         new.replace_disk(new.first_incarnation)
@@ -97,19 +101,21 @@ class MemberFaults:
             self._witnesses.add(new.node)
         voters = tuple(node for node in current.voters if node != old.node)
         learners = tuple(node for node in (*current.learners, new.node) if node != old.node)
-        self._ground.on_asked(voters)
+        self._targets.on_asked(voters)
         leader.put(ChangeMembers(voters, learners, current.version, (self._described(new.node),)))
         return True
 
     def _described(self, node: NodeId) -> Member:
-        host = self._ground.hosts[node]
+        host = self._targets.hosts[node]
         return Member(node, host.address, host.first_incarnation, node in self._witnesses)
 
     def _can_join(self, current: Membership, nodes: set[NodeId]) -> bool:
         return all(node >= current.unused_from for node in nodes.difference(current.members))
 
     def _draw_target(self, current: Membership) -> None:
-        able = [node for node in self._ground.hosts if node not in self._disks.lost and self._can_join(current, {node})]
+        able = [
+            node for node in self._targets.hosts if node not in self._disks.lost and self._can_join(current, {node})
+        ]
         count = min(len(able), self._random.randint(1, VOTERS_MAX))
         self._target = set(self._random.sample(able, count))
         witnesses = sorted(self._target & self._witnesses)

@@ -1,4 +1,4 @@
-"""What is done to links between nodes: cut in one direction or both, in every pattern, for a while."""
+"""Network faults between nodes: one-way and two-way partitions, connection resets and black holes."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from .targets import FaultTargets
 
 
 class LinkFaults:
-    """Each strikes once when it is called, and says whether there was anything to strike."""
+    """The network faults. Each function in ``kinds`` and ``lasting`` returns whether it injected its fault."""
 
-    def __init__(self, ground: FaultTargets) -> None:
-        self._ground = ground
-        self._network = ground.network
-        self._hosts = ground.hosts
-        self._random = ground.random
+    def __init__(self, targets: FaultTargets) -> None:
+        self._targets = targets
+        self._network = targets.network
+        self._hosts = targets.hosts
+        self._random = targets.random
         self.kinds: dict[str, Callable[[], bool]] = {
             "partition": self._partition,
             "one_way_cut": self._one_way_cut,
@@ -26,7 +26,7 @@ class LinkFaults:
             "unheard_leader": self._unheard_leader,
         }
         self.lasting: dict[str, Callable[[], bool]] = {"black_hole": self._black_hole}
-        """Not ended by time, nor when the faults are: only by whoever uses the link."""
+        """The faults that last until a node closes the connection, even after fault injection has ended."""
 
     def _cut(self, sender: NodeId, target: NodeId) -> None:
         self._network.cut(sender, target)
@@ -35,7 +35,7 @@ class LinkFaults:
     def _cut_for_a_while(self, pairs: list[tuple[NodeId, NodeId]]) -> bool:
         for sender, target in pairs:
             self._cut(sender, target)
-        self._ground.after(self._ground.while_s(), self._heal, pairs)
+        self._targets.after(self._targets.random_duration_s(), self._heal, pairs)
         return bool(pairs)
 
     def _heal(self, pairs: list[tuple[NodeId, NodeId]]) -> None:
@@ -51,13 +51,13 @@ class LinkFaults:
         )
 
     def _one_way_cut(self) -> bool:
-        return self._cut_for_a_while(self._ground.some_pair()[:1])
+        return self._cut_for_a_while(self._targets.some_pair()[:1])
 
     def _partial_cut(self) -> bool:
-        return self._cut_for_a_while(self._ground.some_pair())
+        return self._cut_for_a_while(self._targets.some_pair())
 
     def _chain(self) -> bool:
-        """Everybody sees only its neighbours in some order."""
+        """Arrange the nodes in a random chain in which each node can reach only its neighbours."""
         order = list(self._hosts)
         self._random.shuffle(order)
         return self._cut_for_a_while(
@@ -67,7 +67,7 @@ class LinkFaults:
     def _flap(self) -> bool:
         pairs = [
             (one, other)
-            for one, other in self._ground.some_pair()
+            for one, other in self._targets.some_pair()
             if self._hosts[one].is_up and self._hosts[other].is_up
         ]
         for one, other in pairs:
@@ -75,27 +75,27 @@ class LinkFaults:
         return bool(pairs)
 
     def _black_hole(self) -> bool:
-        """Packets vanish, in one direction or in both, until an end closes the link."""
-        pairs = self._ground.some_pair()[: self._random.choice((1, 2))]
+        """Silently drop a connection's packets, in one or both directions, until one end closes the connection."""
+        pairs = self._targets.some_pair()[: self._random.choice((1, 2))]
         for sender, target in pairs:
             self._network.swallow(sender, target)
             self._network.say_cut(sender, target, is_cut=True)
         return bool(pairs)
 
     def _unheard_leader(self) -> bool:
-        """A leader hears late answers only, and nobody hears it: the others elect another one before it knows."""
-        leading = self._ground.leading()
-        if not leading or len(self._ground.membership.voters) < 2:
+        """Delay messages to the leader and drop its own, so that a new leader is elected before the old one notices."""
+        leading = self._targets.leading()
+        if not leading or len(self._targets.membership.voters) < 2:
             return False
         leader = leading[0].node
         others = [node for node in self._hosts if node != leader]
         cut_in_s = 0.02 * self._random.random()
         for other in others:
             begins_in_s = cut_in_s * self._random.random()
-            self._ground.after(
+            self._targets.after(
                 begins_in_s, self._network.hold, other, leader, self._random.choice((0.05, 0.1, 0.2, 0.3))
             )
-        self._ground.after(cut_in_s, self._silence, leader, others)
+        self._targets.after(cut_in_s, self._silence, leader, others)
         return True
 
     def _silence(self, leader: NodeId, others: list[NodeId]) -> None:

@@ -1,16 +1,14 @@
-"""Where clients' links end at one life of a simulated process: not everything is read, and bits are flipped.
+"""The node's end of simulated client connections, with backpressure and bit flips.
 
-A frame that a client sends is longer by pings here, so that it is more than one message: each has to be answered, in
+Extra pings are appended to client frames so that a frame contains several messages. The node must answer every ping, in
 order.
-
-Never: decide anything that the driver decides.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
 from replog.node.interface.validation import check_client_messages
@@ -18,37 +16,36 @@ from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
 
-if TYPE_CHECKING:
-    from .host import Host
+from .context import HostContext
 
-CROWDED_RETRY_S = 0.001
-BUSY_WORD_INTERVAL_S = 0.1
-_HALF_A_FRAME_S = 0.3
-"""A link on which half a frame has waited for so long is given up."""
+BACKPRESSURE_RETRY_S = 0.001
+KEEPALIVE_INTERVAL_S = 0.1
+_PARTIAL_FRAME_TIMEOUT_S = 0.3
+"""How long an incomplete frame may wait before the node closes the connection."""
 _PINGS_ABOVE = 2**40
-"""Clients number their own pings below it."""
+"""The nonces of the appended pings are above this value. Clients use lower nonces for their own pings."""
 
 
 class FarEnd(Protocol):
-    """The client's end of a link, as the node's end knows it."""
+    """The interface through which the node's end of a connection calls the client's end."""
 
     name: str
-    """Whose certificate it holds; empty if it has none."""
+    """The client identity from its certificate, or "" if it has no certificate."""
 
     def carry(self, messages: list[NodeMessage], frame_bytes: int) -> None:
-        """A frame leaves the node."""
+        """Carry one frame from the node to the client."""
 
     def on_closed(self) -> None:
-        """The node has closed its end; what it sent before is on its way."""
+        """Handle an orderly close by the node. Frames that were already sent still arrive."""
 
     def on_killed(self) -> None:
-        """The process has died, and what it sent last with it."""
+        """Handle a crash of the node. The frames that it sent last may be lost."""
 
 
 class SimLink:
-    """The node's end of one client's link to one life of a process; satisfies ``clients.ClientLink``."""
+    """The node's end of one simulated client connection. Implements ``node.interface.client_link.ClientLink``."""
 
-    def __init__(self, owner: SimClients, host: Host, number: int, far: FarEnd) -> None:
+    def __init__(self, owner: SimClients, host: HostContext, number: int, far: FarEnd) -> None:
         self._owner = owner
         self._host = host
         self._far = far
@@ -56,8 +53,8 @@ class SimLink:
         self._unread: deque[list[ClientMessage]] = deque()
         self._pings = self._pongs = _PINGS_ABOVE
         self._is_left = False
-        self._word_s = -math.inf
-        """When the client was last told that this node is busy."""
+        self._keepalive_sent_s = -math.inf
+        """When the node last sent this client a keepalive during backpressure."""
         self.number = number
         self.bytes_received = 0
         self.unsent_bytes = 0
@@ -65,10 +62,10 @@ class SimLink:
         self.is_closed = False
         self.peer_address = f"client {number}"
 
-    # --- ``clients.ClientLink`` ---
+    # --- ClientLink ---
 
     def write(self, frame: bytes) -> bool:
-        """As bytes, as they would travel; a slow reader takes the next one a moment later."""
+        """Decode a frame and send it to the client. With a slow reader, the connection drains only after a delay."""
         host = self._host
         if self.is_closed:
             return False
@@ -80,14 +77,14 @@ class SimLink:
             ]
             self._far.carry(messages, len(frame))
         except ViolationFound as found:
-            host.violation = found.violation  # raised here it would end the link only
+            host.violation = found.violation  # raising here would only close the connection
         if host.options.slow_reader_s:
             self.unsent_bytes = len(frame)
             host.later(host.options.slow_reader_s, self._drain)
         return True
 
     def _is_due(self, pong: Pong) -> bool:
-        """Whether it answers one of the pings that were added here: then it is the next one's answer."""
+        """Return whether ``pong`` answers an appended ping. Raise ``ViolationFound`` if it is out of order."""
         if pong.nonce <= _PINGS_ABOVE:
             return False
         self._pongs += 1
@@ -102,7 +99,7 @@ class SimLink:
             self._host.put(LinkDrained(self.number))
 
     def close(self) -> None:
-        """The node gives its client up."""
+        """Close the connection from the node's side and count the dropped client."""
         self._host.count["client_dropped"] += not self.is_closed
         self._close()
 
@@ -111,25 +108,25 @@ class SimLink:
             self._far.on_closed()
             self.end()
 
-    # --- the far end ---
+    # --- called by the client's end ---
 
     def receive(self, messages: list[ClientMessage]) -> None:
-        """At the door, as one frame."""
+        """Queue messages from the client, to be read as one frame."""
         if not self.is_closed:
             self._unread.append(messages)
             if len(self._unread) == 1:
                 self._read()
 
     def _read(self) -> None:
-        """While the node has too much to do, or the client takes no answers, it is not read."""
+        """Read the queued frames, pausing while the node applies backpressure or has unsent replies for this client."""
         host, unread = self._host, self._unread
         while unread and not self.is_closed:
-            is_crowded = host.driver.serving.held_up_s(self.number, host.driver.now_s) > 0
-            if is_crowded or self.unsent_bytes:
-                host.count["client_held_up"] += is_crowded
-                if is_crowded:
-                    self._say_busy()
-                host.later(CROWDED_RETRY_S, self._read)
+            is_backpressured = host.driver.serving.held_up_s(self.number, host.driver.now_s) > 0
+            if is_backpressured or self.unsent_bytes:
+                host.count["client_held_up"] += is_backpressured
+                if is_backpressured:
+                    self._send_keepalive()
+                host.later(BACKPRESSURE_RETRY_S, self._read)
                 return
             self._take(encode_frame(Kind.CLIENT, [*unread.popleft(), *self._some_pings()]))
         if self._is_left:
@@ -150,7 +147,7 @@ class SimLink:
             return
         assert not is_flipped or not payloads, "a frame with a flipped bit was taken"
         if self._splitter.is_inside_frame:
-            host.later(_HALF_A_FRAME_S, self._close)
+            host.later(_PARTIAL_FRAME_TIMEOUT_S, self._close)
         for kind, payload in payloads:
             messages = decode_payload(kind, payload, list)
             check_client_messages(messages)
@@ -162,58 +159,58 @@ class SimLink:
         self._pings += count
         return [Ping(nonce) for nonce in range(self._pings - count + 1, self._pings + 1)]
 
-    def _say_busy(self) -> None:
-        """As the real door does: a client must not take a node that is busy for one that hangs."""
+    def _send_keepalive(self) -> None:
+        """Send a keepalive, as production does, so that the client can distinguish a busy node from a hung one."""
         host = self._host
-        if not host.is_paused and host.world.now_s >= self._word_s + BUSY_WORD_INTERVAL_S:
-            self._word_s = host.world.now_s
+        if not host.is_paused and host.scheduler.now_s >= self._keepalive_sent_s + KEEPALIVE_INTERVAL_S:
+            self._keepalive_sent_s = host.scheduler.now_s
             self.write(encode_frame(Kind.NODE, [Pong(0)]))
 
     def on_left(self) -> None:
-        """The client has closed its end, behind what it sent."""
+        """Handle a close by the client. The node first reads the frames that are still queued."""
         self._is_left = True
         if not self._unread:
             self.end()
 
     def end(self) -> None:
-        """Nothing more comes or goes; the node hears of it a moment later."""
+        """Close the connection, and notify the driver in a later event."""
         if not self.is_closed:
             self.is_closed = True
             self._host.later(0.0, self._owner.forget, self)
 
     def on_killed(self) -> None:
-        """The process is dead."""
+        """Notify the client that the node process has died."""
         if not self.is_closed:
             self.is_closed = True
             self._far.on_killed()
 
 
 class SimClients:
-    """Satisfies ``ports.ClientPort``: the links of clients to one life of a process."""
+    """The ``ClientPort`` of one simulated process, which holds its open client connections."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: HostContext) -> None:
         self._host = host
-        self.random = host.world.stream(f"client links {host.node} {host.life}")
+        self.random = host.scheduler.stream(f"client links {host.node} {host.run_number}")
         self._links: dict[int, SimLink] = {}
-        self._met = 0
+        self._opened = 0
 
     def find(self, client: int) -> SimLink | None:
-        """See ``ports.ClientPort``; a number is never used again."""
+        """Return the connection with the number ``client``, or None. Numbers are never reused."""
         return self._links.get(client)
 
     def open(self, far: FarEnd) -> SimLink:
-        """Somebody has connected."""
-        self._met += 1
-        link = self._links[self._met] = SimLink(self, self._host, self._met, far)
+        """Register a new client connection and notify the driver."""
+        self._opened += 1
+        link = self._links[self._opened] = SimLink(self, self._host, self._opened, far)
         self._host.put(ClientOpened(link.number, far.name))
         return link
 
     def forget(self, link: SimLink) -> None:
-        """The node hears that a link has ended."""
+        """Remove a closed connection and notify the driver."""
         del self._links[link.number]
         self._host.put(ClientClosed(link.number))
 
     def on_killed(self) -> None:
-        """The process is dead."""
+        """Notify all connected clients that the node process has died."""
         for link in self._links.values():
             link.on_killed()

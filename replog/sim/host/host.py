@@ -1,14 +1,8 @@
-"""One simulated process: the driver that production runs, over simulated ports.
+"""One simulated node process: the production driver running on simulated ports.
 
-What survives a crash is the log store's durable part and the state's last flush; everything else is made anew. A
-process takes its turns as the real one does: at once for what has happened, again at once while something is due, and
-when the driver's deadline comes. It can be slow, frozen, or dead.
-
-Never: do what the driver does.
-
-What a simulated process finds on its disks when it starts, with a journal in front of its log or without one.
-
-Never: go on from a start that the power did not last for.
+Only the durable part of the log and the last flush of the state store survive a crash. Everything else is recreated at
+the next start. As in production, the driver gets a turn when an event arrives, while it has work left, and when its
+deadline passes. The process can be slowed down, paused or killed.
 """
 
 from __future__ import annotations
@@ -33,7 +27,7 @@ from replog.paxos.replica import Replica
 from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from replog.sim.disk import SimDisk
 from replog.sim.network import Network
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.sim.workload import Findings, Workload
 from replog.state_machine import StateMachine
 from replog.storage.log.journal.store import JournaledLogStore
@@ -41,33 +35,33 @@ from replog.storage.state.memory_store import MemoryStateStore
 
 from .client_port import FarEnd, SimClients, SimLink
 from .disk_ports import Killed, SimLogPort, SimStatePort
-from .instrumentation import StoryLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
-from .options import DiskWeather, HostOptions
+from .instrumentation import TraceLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
+from .options import DiskFaultParameters, HostOptions
 from .peer_port import SimPeers
 
 
-class Starts:
-    """Of one node: each draws whether it writes a journal, and whether it is cut."""
+class Recovery:
+    """Crash recovery for one node. Each start randomly enables the journal and may be interrupted by a power loss."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._random = host.world.stream(f"starts {host.node}")
+        self._random = host.scheduler.stream(f"starts {host.node}")
         self._is_journaled = False
 
     def recover(self) -> tuple[JournaledLogStore, Recovered] | None:
-        """The log, and what it and the state come to; None: it did not get through."""
+        """Open the log and reconcile it with the state store. Return None if a power loss interrupted the start."""
         host, disk, was_journaled = self._host, self._host.disk, self._is_journaled
         self._is_journaled = self._random.random() < host.options.journal_rate
         if self._random.random() < host.start_cut_rate:
             disk.cut_after(self._random.randrange(2))
         is_pending = disk.file.records_pending > 0
         try:
-            log = disk.open(is_journaled=self._is_journaled, clock=lambda: host.world.now_s)
+            log = disk.open(is_journaled=self._is_journaled, clock=lambda: host.scheduler.now_s)
             host.machine = host.workload.machine()
-            applier = WatchedApplier(host)
+            applier = host.new_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)
         except StorageError:
-            if not disk.has_struck:
+            if not disk.has_failed:
                 raise
             host.count["start_cut"] += 1
             return None
@@ -76,15 +70,18 @@ class Starts:
         host.checker.on_recovered(host.node, disk, disk.log)
         disk.follow_log()
         if is_pending:
-            host.say(lambda: f"-- {node_name(host.node)} takes its journal over")
+            host.trace_line(lambda: f"-- {node_name(host.node)} takes its journal over")
             host.count["journal_replayed"] += 1
-        host.count["journal_switched"] += host.life > 1 and self._is_journaled != was_journaled
+        host.count["journal_switched"] += host.run_number > 1 and self._is_journaled != was_journaled
         host.count["journal_not_made"] += bool(log.lack)
         return log, recovered
 
     def after(self, error: StorageError) -> str:
-        """What the next life finds, and why this one ended. Raises an error that no node may meet: none has forgotten
-        anything whose disk was not set back."""
+        """Prepare the disk for the restart after a fatal storage error, and return the reason for the crash.
+
+        Raises:
+            SetBack: The node reported a rollback although its disk was not rolled back, which is a bug.
+        """
         host, disk = self._host, self._host.disk
         if isinstance(error, SetBack):
             if not disk.is_set_back:
@@ -97,23 +94,23 @@ class Starts:
         return f"its disk failed: {type(error).__name__}"
 
 
-MEASURED_EACH = 4
-"""Flushes of the state between two looks at what is kept in memory."""
+MEASURE_EVERY_FLUSHES = 4
+"""The number of flush intervals between two checks of a node's memory use."""
 REFORMATTED_INCARNATION = b"reformatted"
 """The incarnation of nodes that were reformatted together. They have never met, so they accept each other."""
 
 
 def address_of(node: NodeId) -> str:
-    """Where clients reach it."""
+    """Return the simulated network address of ``node``."""
     return f"{node_name(node)}:1"
 
 
 class Host:
-    """A process that can be crashed, paused, and started again on what its disks still hold."""
+    """A simulated process that can be crashed, paused and restarted from its disks. Implements ``HostContext``."""
 
     def __init__(
         self,
-        world: World,
+        scheduler: Scheduler,
         network: Network,
         checker: ProtocolChecker,
         workload: Workload,
@@ -124,48 +121,48 @@ class Host:
         self.address = address_of(self.node)
         self.first_incarnation = b"%d" % self.node
         """The incarnation under which the others know this node."""
-        self.world = world
+        self.scheduler = scheduler
         self.network = network
         self.checker = checker
         self.workload = workload
         self.options = options
         self.disk = disk
         self.store = MemoryStateStore()
-        self.random = world.stream(f"host {self.node}")
-        self.stack = world.stream(f"stack {self.node}")
-        self.cuts = world.stream(f"cuts {self.node}")
+        self.random = scheduler.stream(f"host {self.node}")
+        self.stack = scheduler.stream(f"stack {self.node}")
+        self.cuts = scheduler.stream(f"cuts {self.node}")
         self.peers: dict[NodeId, Host] = {}
-        self.life = 0
+        self.run_number = 0
         self.is_up = False
         self.is_paused = False
         self.wall_skew_ms = 0
-        """How far its wall clock is from the true time."""
+        """The offset of this node's wall clock from true time."""
         self.clock_rate = options.clock_rate
         self.install_crash_rate = options.install_crash_rate
         self.start_cut_rate = options.start_cut_rate
         self.count: Counter[str] = Counter()
-        """Faults that struck here by themselves, by kind."""
+        """The faults that occurred in this process, by kind."""
         self.findings = Findings()
         self.commands_applied = 0
         self.commands_failed = 0
         self.elections = 0
         self.messages_sent = 0
         self.spent_s = 0.0
-        """What this turn has taken so far."""
+        """The simulated time that the current driver turn has used."""
         self.new_recorder: Callable[[], Recorder | None] = lambda: None
-        """Makes what records the next life, if it is recorded."""
+        """Called at each start to create the recorder for that run. Returns None to disable recording."""
         self.violation: Violation | None = None
-        """Found where the driver would keep what is raised to itself; raised behind the turn."""
-        self._weather = DiskWeather()
+        """A violation to raise after the current turn, because the driver would catch it if it were raised earlier."""
+        self._faults = DiskFaultParameters()
         self._busy_until_s = 0.0
-        self._starts = Starts(self)
-        self.machine: StateMachine  # one a life, as in a real process: it stays when its state is replaced
+        self._recovery = Recovery(self)
+        self.machine: StateMachine  # one instance per start, as in production: it survives snapshot installs
         self.log: JournaledLogStore
         self.links: SimClients
         self.peer_links: SimPeers
         self.driver: Driver
 
-    # --- what it is ---
+    # --- state ---
 
     @property
     def replica(self) -> Replica | None:
@@ -177,24 +174,24 @@ class Host:
 
     @property
     def durable_through(self) -> Slot:
-        """How far the state would stand after a crash."""
+        """The last applied slot that would survive a crash."""
         return self.store.durable_through
 
     @property
-    def weather(self) -> DiskWeather:
-        return self._weather
+    def faults(self) -> DiskFaultParameters:
+        return self._faults
 
-    @weather.setter
-    def weather(self, weather: DiskWeather) -> None:
-        before, self._weather = self._weather, weather
-        if weather.has_no_room != before.has_no_room:
-            self.disk.log.slots_free = 0 if weather.has_no_room else math.inf
-        if self.is_up and weather.is_full != before.is_full:
-            self.put(LogFull(weather.is_full))
+    @faults.setter
+    def faults(self, faults: DiskFaultParameters) -> None:
+        before, self._faults = self._faults, faults
+        if faults.has_no_room != before.has_no_room:
+            self.disk.log.slots_free = 0 if faults.has_no_room else math.inf
+        if self.is_up and faults.is_full != before.is_full:
+            self.put(LogFull(faults.is_full))
 
     @property
     def is_foreign(self) -> bool:
-        """Its disk was formatted anew under an old id: the others refuse it."""
+        """Whether the disk was reformatted under an existing node id, which makes the other nodes refuse it."""
         return self.disk.identity.incarnation != self.first_incarnation
 
     def incarnation_of(self, peer: NodeId) -> bytes:
@@ -209,29 +206,30 @@ class Host:
         is_admitted = self.peers[peer].incarnation_of(self.node) == self.disk.identity.incarnation
         return is_admitted and self.incarnation_of(peer) == incarnation
 
-    def say(self, words: Callable[[], str]) -> None:
-        if self.world.trace is not None:
-            self.world.say(words())
+    def trace_line(self, words: Callable[[], str]) -> None:
+        if self.scheduler.trace is not None:
+            self.scheduler.trace_line(words())
 
-    # --- life and death ---
+    # --- starting and stopping ---
 
     def start(self) -> None:
-        """Begin from what is durable."""
+        """Start the process from its durable state. It stays down if a power loss interrupts recovery."""
         assert not self.is_up
-        self.life += 1
+        self.run_number += 1
         self.is_paused = False
         self.store.crash()
-        found = self._starts.recover()
+        found = self._recovery.recover()
         if found is None:
             return
         self.log, recovered = found
-        self.is_up, self.started_at_s = True, self.world.now_s
+        self.is_up, self.started_at_s = True, self.scheduler.now_s
         self._is_inside = self._is_turn_due = False
         self._tick_at_s = math.inf
         self._watch = TurnWatch(self)
-        self._busy_until_s = self._measured_at_s = self.world.now_s
+        self._busy_until_s = self._measured_at_s = self.scheduler.now_s
         self.messages_sent = 0
-        self._log_port, self.links, self.peer_links = SimLogPort(self), SimClients(self), SimPeers(self)
+        self._log_port = SimLogPort(self, self.log, self.random)
+        self.links, self.peer_links = SimClients(self), SimPeers(self)
         origin = Origin(
             node=self.node,
             seeds={node: address_of(node) for node in self.disk.identity.membership.members},
@@ -242,42 +240,46 @@ class Host:
             now_s=self._local_s(),
             time_ms=self._wall_ms(),
         )
-        around = DriverDependencies(
-            make_applier=lambda: WatchedApplier(self),
+        dependencies = DriverDependencies(
+            make_applier=self.new_applier,
             state_store=self.store,
             ports=Ports(log=self._log_port, state=SimStatePort(self), peers=self.peer_links, clients=self.links),
             clock=lambda: self._local_s() + self.spent_s,
             stopwatch=lambda: self._local_s() + (self.spent_s if self._is_inside else 0.0),
-            log=StoryLog(self),
+            log=TraceLog(self),
             status=lambda _part: b"{}",
         )
-        self.driver, self._doors = assemble_driver(
-            origin, around, self.new_recorder(), lambda **made_of: WatchedReplica(self, **made_of)
+        self.driver, self._entry_points = assemble_driver(
+            origin, dependencies, self.new_recorder(), lambda **arguments: WatchedReplica(self, **arguments)
         )
-        if self._weather.is_full:
-            self._doors.put(LogFull(True))
-        self.peer_links.meet_all()
-        self.later(MEASURED_EACH * self.options.node.flush_interval_s, self._measure)
+        if self._faults.is_full:
+            self._entry_points.put(LogFull(True))
+        self.peer_links.connect_all()
+        self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
         self.wake()
 
+    def new_applier(self) -> WatchedApplier:
+        """Create an instrumented applier for the current state machine and state store."""
+        return WatchedApplier(self, self.machine, self.findings, self.stack, self.cuts)
+
     def crash(self, reason: str) -> bool:
-        """The process dies: what is not durable is gone, its links close. Whether there was anything to kill."""
+        """Kill the process, losing non-durable data and closing its connections. Return whether it was running."""
         return self._end(f"crashes: {reason}", lambda: self._log_port.cut())
 
     def stop(self, steps: float = math.inf) -> bool:
-        """The process ends in order, as far as the power lasts for so many steps on the disk. Whether there was one."""
+        """Shut down cleanly, losing power after ``steps`` disk operations. Return whether the process was running."""
         return self._end("stops", lambda: self._log_port.close(steps))
 
     def _end(self, words: str, finish: Callable[[], None]) -> bool:
         if not self.is_up:
             return False
-        self.world.say(f"-- {node_name(self.node)} {words}")
+        self.scheduler.trace_line(f"-- {node_name(self.node)} {words}")
         self.is_up = False
         finish()
         self.links.on_killed()
         for peer in self.peers.values():
             if peer.is_up and not self.network.is_cut(self.node, peer.node):
-                peer.later(self.network.weather.delay_s, peer.on_link_closed, self.node)
+                peer.later(self.network.faults.delay_s, peer.on_link_closed, self.node)
         return True
 
     def aimed_crash(self, where: str) -> None:
@@ -285,7 +287,7 @@ class Host:
         self.crash(where)
 
     def pause(self) -> None:
-        """The process is frozen; what is sent to it waits."""
+        """Pause the process, like SIGSTOP. Incoming events are queued until ``resume``."""
         self.is_paused = True
 
     def resume(self) -> None:
@@ -294,39 +296,39 @@ class Host:
             self.wake()
 
     def replace_disk(self, incarnation: bytes) -> None:
-        """Everything this node knew is gone, its state too: an empty disk under its old id."""
+        """Replace the log and the state store with empty ones, keeping the node id."""
         self.disk = self.disk.emptied(incarnation)
         self.store = MemoryStateStore()
 
     # --- time ---
 
     def _local_s(self) -> float:
-        return self.world.now_s * self.clock_rate
+        return self.scheduler.now_s * self.clock_rate
 
     def _wall_ms(self) -> int:
-        wall_ms = int(self.world.true_ms()) + self.wall_skew_ms
+        wall_ms = int(self.scheduler.true_ms()) + self.wall_skew_ms
         return wall_ms if wall_ms > 0 else 0
 
     def later(self, delay_s: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Call ``act`` unless this life of the process has ended by then."""
-        self.world.after(delay_s, self._if_alive, self.life, act, arguments)
+        """Call ``act`` after ``delay_s`` seconds, unless the process has stopped or restarted by then."""
+        self.scheduler.after(delay_s, self._if_still_running, self.run_number, act, arguments)
 
-    def _if_alive(self, life: int, act: Callable[..., None], arguments: tuple[Any, ...]) -> None:
-        if life == self.life and self.is_up:
+    def _if_still_running(self, run_number: int, act: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        if run_number == self.run_number and self.is_up:
             act(*arguments)
 
     # --- turns ---
 
     def put(self, event: Event) -> None:
-        """One event for the driver; a frozen or slow process takes many of them in one turn."""
+        """Queue an event for the driver. A paused or slow process handles several events in one turn."""
         if self.is_up:
-            self._doors.put(event)
+            self._entry_points.put(event)
             self.wake()
 
     def wake(self) -> None:
         if self.is_paused or self._is_turn_due or self._is_inside:
             return
-        delay_s = self._busy_until_s - self.world.now_s
+        delay_s = self._busy_until_s - self.scheduler.now_s
         if self.options.turn_delay_s:
             delay_s = max(delay_s, self.options.turn_delay_s * self.random.random())
         if delay_s > 0:
@@ -347,7 +349,7 @@ class Host:
         driver = self.driver
         self._is_inside, self.spent_s = True, 0.0
         try:
-            self._doors.turn(self._local_s(), self._wall_ms())
+            self._entry_points.turn(self._local_s(), self._wall_ms())
         except Killed:
             assert not self.is_up
         except StateDiverged:
@@ -356,7 +358,7 @@ class Host:
             self.count["removed_node_ended"] += 1
             self._end("ends: it was removed", self._log_port.cut)
         except StorageError as error:
-            self.crash(self._starts.after(error))
+            self.crash(self._recovery.after(error))
         finally:
             self._is_inside = False
         if self.is_up:
@@ -365,7 +367,7 @@ class Host:
     def _after_turn(self, driver: Driver) -> None:
         if self.violation is not None:
             raise ViolationFound(self.violation)
-        now_s = self.world.now_s
+        now_s = self.scheduler.now_s
         self._watch.on_turn(driver, now_s * self.clock_rate)
         self._busy_until_s = now_s + self.spent_s
         if driver.identity_check.inquiries:
@@ -381,42 +383,42 @@ class Host:
 
     # --- links ---
 
-    def receive(self, life: int, sender: NodeId, incarnation: bytes, message: Message) -> None:
-        """A peer's message arrives; one from another incarnation than first known is refused (P9)."""
-        if not self.is_up or life != self.life or self.network.is_cut(sender, self.node):
+    def receive(self, run_number: int, sender: NodeId, incarnation: bytes, message: Message) -> None:
+        """Deliver a peer's message, unless the sender's incarnation differs from the one first seen (P9)."""
+        if not self.is_up or run_number != self.run_number or self.network.is_cut(sender, self.node):
             return
         if not self.knows(sender, incarnation):
             self.count["incarnation_refused"] += 1
             return
-        told = self.checker.arrivals.get(type(message))
-        if told is not None:
-            told(self.node, sender, message)
+        on_arrival = self.checker.arrivals.get(type(message))
+        if on_arrival is not None:
+            on_arrival(self.node, sender, message)
         self.peer_links.receive(sender, message)
 
     def open_client(self, far: FarEnd) -> SimLink:
-        """A client connects."""
+        """Accept a client connection and return the node's end of it."""
         return self.links.open(far)
 
     def on_link_opened(self, peer: NodeId) -> None:
         self.peer_links.on_opened(peer)
         self.put(PeerOpened(peer, self.peer_links.remembered_by(peer)))
-        self.peer_links.ask_back(peer)
+        self.peer_links.request_watermark(peer)
 
     def on_link_closed(self, peer: NodeId) -> None:
         self.put(PeerClosed(peer))
 
     def reset_link(self, peer: NodeId) -> None:
-        """This end of a connection breaks and is made again at once."""
+        """Close this end of the connection to ``peer`` and reopen it 2 ms later."""
         self.later(0.0, self.on_link_closed, peer)
         self.later(0.002, self.on_link_opened, peer)
 
-    # --- what is measured ---
+    # --- resource checks ---
 
     def _measure(self) -> None:
-        seconds = self.world.now_s - self._measured_at_s
+        seconds = self.scheduler.now_s - self._measured_at_s
         self.checker.on_measured(self.node, sizes_of(self.driver), self.messages_sent, seconds)
-        self.messages_sent, self._measured_at_s = 0, self.world.now_s
-        self.later(MEASURED_EACH * self.options.node.flush_interval_s, self._measure)
+        self.messages_sent, self._measured_at_s = 0, self.scheduler.now_s
+        self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
 
     def violations(self) -> list[str]:
         return [] if self.driver.applier.is_bare else self.driver.applier.violations()

@@ -1,7 +1,4 @@
-"""How one simulated process is set and how its disks behave, as a seed draws it or a story says.
-
-Never: draw anything.
-"""
+"""The settings and disk faults of one simulated process, as chosen by a seed or by a scenario test."""
 
 from __future__ import annotations
 
@@ -14,76 +11,76 @@ from replog.sim.disk import JOURNAL_BYTES_SMALL
 
 
 @attrs.define(kw_only=True)
-class DiskWeather:
-    """How one node's disks behave."""
+class DiskFaultParameters:
+    """The latency and faults of one node's disks. Each rate is a probability per write or job."""
 
     write_s: float = 0.0004
     stall_rate: float = 0.0
     stall_s: float = 0.3
     crash_before_rate: float = 0.0
-    """Crashes aimed between handled and durable."""
+    """The probability of a crash after a write is submitted and before it is durable."""
     crash_after_rate: float = 0.0
-    """Crashes aimed between durable and answered."""
+    """The probability of a crash after a write is durable and before the driver is notified."""
     job_crash_rate: float = 0.0
-    """Crashes aimed before or after any job on the state's disk."""
+    """The probability of a crash just before or just after a state store job."""
     crash_at_job: str = ""
-    """``before Flush``, ``after StoreChunk``: the next job of that kind is cut short."""
-    unheard_rate: float = 0.5
-    """Crashes during a write after which the write is found durable all the same,"""
+    """A crash point for the next state store job of one type, such as ``before Flush`` or ``after StoreChunk``."""
+    unacknowledged_write_rate: float = 0.5
+    """The probability that a write in flight during a crash becomes durable anyway."""
     tear_rate: float = 0.5
-    """and of the others those after which some of it is found: a part of a record, or a step of several."""
+    """The probability that any other write in flight during a crash is torn: only some sectors or steps persist."""
     is_full: bool = False
-    """The log's is nearly full: new commands are refused, the leadership is handed over."""
+    """The log's disk is nearly full, so the node refuses new commands and transfers leadership."""
     has_no_room: bool = False
-    """And nothing more finds room there but a promise, or what takes the place of slots that go."""
+    """The log's disk is completely full. Only promises fit, and slots for which compaction has freed space."""
     is_state_full: bool = False
-    """The state's takes nothing."""
+    """The state store's disk is full and rejects all writes."""
     is_state_hanging: bool = False
-    """No flush of the state ends, so nothing more is applied."""
+    """Flushes of the state store never finish, so the node stops applying commands."""
 
 
 @attrs.define(kw_only=True)
 class HostOptions:
-    """Settings and conditions of one process; ``paxos`` and ``sessions`` are the same on every member."""
+    """The settings and speed of one simulated process. ``paxos`` and ``sessions`` are the same on every member."""
 
     paxos: PaxosOptions
     sessions: SessionOptions
     node: NodeOptions
     sessions_later: SessionOptions | None = None
-    """Those that it is started with from its second life on: somebody has changed them."""
+    """The session options used after the first restart, to simulate an operator changing the configuration."""
     flush_s: float = 0.001
-    """How long the state's flush takes."""
+    """The duration of a state store flush."""
     install_s: float = 0.0
-    """How long a received state is checked before it is swapped in."""
+    """The time needed to verify a received snapshot before installing it."""
     turn_delay_s: float = 0.0
-    """A process takes its turns up to so much later than it could."""
+    """The maximum random scheduling delay before a driver turn."""
     apply_s: float = 0.0
-    """What a slot costs the turn in which it is applied."""
+    """The time that applying one slot adds to a driver turn."""
     cut_rate: float = 0.0
-    """Looks at the clock within a slot at which the turn's time is over."""
+    """The probability that a deadline check in the middle of a slot reports that the turn's time is used up."""
     submit_s: float = 0.0
-    """What a submission costs the turn in which the core takes it."""
+    """The time that handling one submission adds to a driver turn."""
     hear_s: float = 0.0
-    """What a message of a peer costs the turn in which the core takes it."""
-    memory_lack_rate: float = 0.0
-    """Commands that raise MemoryError the first time a replica runs them."""
+    """The time that handling one peer message adds to a driver turn."""
+    memory_error_rate: float = 0.0
+    """The probability that a command raises ``MemoryError`` the first time a replica applies it."""
     durable_here_rate: float = 0.0
-    """Writes that are durable within the turn, where the driver lets them be."""
+    """The probability that a log write completes synchronously within the turn, when the driver allows that."""
     slow_reader_s: float = 0.0
-    """How long a client's link takes for each frame."""
+    """The time that a client connection needs to drain each frame."""
     client_buffer_bytes_max: int = 2**26
-    """What may wait for a client before its link is given up."""
+    """The most unsent bytes that the node buffers for a client before closing the connection."""
     client_flip_rate: float = 0.0
-    """Frames of clients that arrive with a bit flipped."""
+    """The probability that a client's frame arrives with a flipped bit."""
     pings_max: int = 0
-    """A client's frame holds fewer pings than this beside what it is about."""
+    """The exclusive upper bound on the number of extra pings appended to each client frame."""
     clock_rate: float = 1.0
-    """How fast its monotonic clock runs."""
+    """The speed of the process's monotonic clock relative to true time."""
     install_crash_rate: float = 0.0
-    """Crashes aimed between a received state and the log's floor, which follows it."""
+    """The probability of a crash between installing a snapshot and compacting the log up to it."""
     journal_rate: float = 0.0
-    """Lives of the process in which it writes a journal in front of its log,"""
+    """The probability, at each start, that the process uses a write-ahead journal."""
     journal_bytes: int = JOURNAL_BYTES_SMALL
-    """and the size of that."""
+    """The size of the write-ahead journal."""
     start_cut_rate: float = 0.0
-    """Starts that the power does not last for."""
+    """The probability of a power loss during startup recovery."""

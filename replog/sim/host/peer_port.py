@@ -1,11 +1,10 @@
-"""The simulated links of one process to its peers: the driver's port for them, with weather.
+"""The driver's peer port, implemented on the simulated network.
 
-A link stands until one end closes it. The other end hears of that, unless packets vanish on the way; then it is told
-so the next time that something from it gets through, as a closed socket would, or has to notice for itself. Whoever is
-to dial (``node.interface.address_book``) does so again and again, and is answered where packets go both ways, the other process runs at
-that address, and neither end refuses the other.
+A connection stays open until one end closes it. The other end is notified unless a partition drops the notification. In
+that case it finds out when one of its messages next gets through, as with a TCP reset, or through its own timeout.
 
-Never: decide anything that the driver decides.
+The node that is responsible for connecting (see ``node.interface.address_book``) retries until packets flow in both
+directions, the peer is running at the expected address, and neither end refuses the handshake.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from replog.node.driver.identity_check import RETRY_INTERVAL_S
 from replog.node.interface.address_book import Route
@@ -30,44 +29,68 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
 from replog.paxos.watermark import Watermark
-from replog.sim.network import ARRIVING_S
+from replog.sim.network import ARRIVING_S, Network
 
-if TYPE_CHECKING:
-    from .host import Host
+from .context import HostContext
 
 REDIAL_S = 0.3
-ASKED_EACH_S = 0.25
+WATERMARK_RETRY_S = 0.25
+
+
+class PeerHost(HostContext, Protocol):
+    """The additional interface that ``SimPeers`` needs from the hosts at both ends of a connection."""
+
+    address: str
+    first_incarnation: bytes
+    started_at_s: float
+    messages_sent: int
+    network: Network
+    peer_links: SimPeers
+
+    @property
+    def peers(self) -> Mapping[NodeId, PeerHost]:
+        """All other hosts of the simulation."""
+
+    def incarnation_of(self, peer: NodeId) -> bytes: ...
+
+    def knows(self, peer: NodeId, incarnation: bytes) -> bool: ...
+
+    def receive(self, run_number: int, sender: NodeId, incarnation: bytes, message: Message) -> None: ...
+
+    def on_link_opened(self, peer: NodeId) -> None: ...
+
+    def on_link_closed(self, peer: NodeId) -> None: ...
 
 
 class SimPeers:
-    """Satisfies ``driver.PeerPort``."""
+    """The ``PeerPort`` of one simulated process, from its start until it stops."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: PeerHost) -> None:
         self._host = host
-        self._random = host.world.stream(f"dials {host.node} {host.life}")
-        self._greeted: set[NodeId] = set()
-        """Whom this end has had a link to: before that it says nothing there."""
+        self._random = host.scheduler.stream(f"dials {host.node} {host.run_number}")
+        self._handshaken: set[NodeId] = set()
+        """The peers that have completed a handshake. Messages to other peers are dropped."""
         self._closed: set[NodeId] = set()
-        """Whose link this end has closed, or knows closed, and that is not made anew."""
-        self._ways: dict[NodeId, Route] = {}
-        """Whom this end dials, at once or after a while."""
+        """The peers whose connection this end knows to be closed and not yet reopened."""
+        self._routes: dict[NodeId, Route] = {}
+        """The peers that this node connects to, with their addresses and connect delays."""
         self._received: defaultdict[NodeId, int] = defaultdict(int)
-        self._horizon: BallotBound | None = None
+        self._ballot_bound: BallotBound | None = None
         self._identity_requests: set[NodeId] = set()
 
-    # --- ``driver.PeerPort`` ---
+    # --- PeerPort ---
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
-        """Each message by itself, so that one may be lost or overtaken where a frame could not: that is worse."""
+        """Send each message separately, so that it can be lost or reordered. This is harsher than TCP."""
         host, target = self._host, self._host.peers[peer]
-        is_closed = peer in self._closed or peer not in self._greeted
+        is_closed = peer in self._closed or peer not in self._handshaken
         for message in messages:
             host.messages_sent += 1
-            host.checker.on_sent(host.node, host.life, host.disk, message)
+            host.checker.on_sent(host.node, host.run_number, host.disk, message)
             delays = [] if is_closed else host.network.delays(host.node, peer, message)
-            if host.world.trace is not None:
+            if host.scheduler.trace is not None:
                 host.network.say_sent(host.node, peer, message, is_lost=not delays)
-            if delays and target.is_up and host.network.weather.value_bytes_per_s:
+            if delays and target.is_up and host.network.faults.value_bytes_per_s:
                 carried_s = host.network.carried_s(message)
                 for number in range(1, math.ceil(carried_s / ARRIVING_S)):
                     part_s = delays[0] - carried_s + number * ARRIVING_S
@@ -75,53 +98,53 @@ class SimPeers:
             for delay_s in delays:
                 arriving = host.network.arriving(message)
                 incarnation = host.disk.identity.incarnation
-                host.world.after(delay_s, target.receive, target.life, host.node, incarnation, arriving)
+                host.scheduler.after(delay_s, target.receive, target.run_number, host.node, incarnation, arriving)
 
     def bytes_received(self, peer: NodeId) -> int:
-        """Messages, here."""
+        """Return the number of messages received from ``peer`` in place of bytes, or -1 if it is disconnected."""
         return -1 if peer in self._closed else self._received[peer]
 
     def reset(self, peer: NodeId) -> None:
         self._host.count["link_reset"] += 1
         self._close(peer)
-        self._tell_closed(peer)
+        self._notify_closed(peer)
 
     def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        before = self._ways
-        self._ways = dict(ways)
-        for peer in self._ways:
+        before = self._routes
+        self._routes = dict(ways)
+        for peer in self._routes:
             if peer not in before and peer in self._closed:
-                self._host.later(self._ways[peer].patience_s, self._dial, peer)
+                self._host.later(self._routes[peer].patience_s, self._dial, peer)
 
-    # --- what comes ---
+    # --- receiving ---
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """At the door of the receiver. What an honest node says is never refused there: raises ``FrameError``."""
+        """Validate a message and pass it to the driver. A ``FrameError`` here is a bug in the sending node."""
         if sender in self._closed:
-            self._tell_closed(sender)
+            self._notify_closed(sender)
             return
         host = self._host
-        if self._horizon is None:
-            self._horizon = BallotBound(host.driver.replica)
-        self._horizon.check(sender, [message])
+        if self._ballot_bound is None:
+            self._ballot_bound = BallotBound(host.driver.replica)
+        self._ballot_bound.check(sender, [message])
         self._received[sender] += 1
         host.put(PeerMessages(sender, [message]))
 
     def receive_part(self, sender: NodeId) -> None:
-        """Something of a long message has come."""
+        """Notify the driver that part of a large message has arrived from ``sender``."""
         if sender not in self._closed and not self._host.network.is_cut(sender, self._host.node):
             self._received[sender] += 1
             self._host.put(PeerArriving(sender))
 
-    # --- a link's end, and the next one ---
+    # --- closing and reconnecting ---
 
-    def _tell_closed(self, peer: NodeId) -> None:
+    def _notify_closed(self, peer: NodeId) -> None:
         host, far = self._host, self._host.peers[peer]
         if far.is_up and not host.network.is_cut(host.node, peer):
-            far.later(host.network.weather.delay_s, far.peer_links.on_closed_by, host.node, self)
+            far.later(host.network.faults.delay_s, far.peer_links.on_closed_by, host.node, self)
 
     def on_closed_by(self, peer: NodeId, far_end: SimPeers) -> None:
-        """The other end says so; of a link that is not this one any more, it says nothing."""
+        """Close the connection because ``peer`` closed its end, unless that was an older connection."""
         if far_end is self._host.peers[peer].peer_links and far_end.has_closed(self._host.node):
             self._close(peer)
 
@@ -132,42 +155,42 @@ class SimPeers:
         if peer in self._closed:
             return
         self._host.later(0.0, self._host.on_link_closed, peer)
-        self.have_none(peer)
+        self.mark_disconnected(peer)
 
-    def have_none(self, peer: NodeId) -> None:
-        """There is no link; whoever is to dial does so."""
+    def mark_disconnected(self, peer: NodeId) -> None:
+        """Mark ``peer`` as disconnected, and schedule a reconnect if this node is responsible for connecting."""
         if peer not in self._closed:
             self._closed.add(peer)
-            if peer in self._ways:
+            if peer in self._routes:
                 self._dial_later(peer)
 
     def _dial_later(self, peer: NodeId) -> None:
-        delay_s = REDIAL_S * (0.1 + self._random.random()) + self._ways[peer].patience_s
+        delay_s = REDIAL_S * (0.1 + self._random.random()) + self._routes[peer].patience_s
         self._host.later(delay_s, self._dial, peer)
 
-    def meet_all(self) -> None:
-        """Its process starts: it is linked with whoever runs and can be reached."""
+    def connect_all(self) -> None:
+        """At startup, connect to every running peer with which a handshake would succeed."""
         host = self._host
         for peer in host.peers.values():
             if not peer.is_up:
                 continue
-            if self.meets(peer):
-                host.later(host.network.weather.delay_s, host.on_link_opened, peer.node)
-                peer.later(host.network.weather.delay_s, peer.on_link_opened, host.node)
+            if self.would_connect(peer):
+                host.later(host.network.faults.delay_s, host.on_link_opened, peer.node)
+                peer.later(host.network.faults.delay_s, peer.on_link_opened, host.node)
             else:
-                self.have_none(peer.node)
-                peer.peer_links.have_none(host.node)
+                self.mark_disconnected(peer.node)
+                peer.peer_links.mark_disconnected(host.node)
 
-    def meets(self, far: Host) -> bool:
-        """Whether a link comes about when both ends can be reached."""
+    def would_connect(self, far: PeerHost) -> bool:
+        """Return whether one of the two nodes connects to the other and neither refuses the handshake."""
         host = self._host
-        is_wanted = far.node in self._ways or far.peer_links.dials(host.node)
+        is_wanted = far.node in self._routes or far.peer_links.dials(host.node)
         return is_wanted and not self.refuses(far) and not far.peer_links.refuses(host)
 
     def dials(self, peer: NodeId) -> bool:
-        return peer in self._ways
+        return peer in self._routes
 
-    def refuses(self, far: Host) -> bool:
+    def refuses(self, far: PeerHost) -> bool:
         own, version = self._host, far.driver.following.reach.version
         lineage, theirs = (Lineage.of(one.driver.applier.genesis, one.driver.replica.membership) for one in (own, far))
         return bool(
@@ -177,10 +200,10 @@ class SimPeers:
 
     def _dial(self, peer: NodeId) -> None:
         host, far = self._host, self._host.peers[peer]
-        if peer not in self._closed or peer not in self._ways:
+        if peer not in self._closed or peer not in self._routes:
             return
-        is_there = far.is_up and not far.is_paused and far.address in self._ways[peer].addresses
-        is_answered = is_there and host.network.can_connect(host.node, peer) and self.meets(far)
+        is_there = far.is_up and not far.is_paused and far.address in self._routes[peer].addresses
+        is_answered = is_there and host.network.can_connect(host.node, peer) and self.would_connect(far)
         if is_there and not host.is_paused and host.network.can_connect(host.node, peer):
             for one, other in ((host, far), (far, host)):
                 if other.incarnation_of(one.node) != one.disk.identity.incarnation:
@@ -188,24 +211,24 @@ class SimPeers:
         if not is_answered or host.is_paused or not host.knows(peer, far.disk.identity.incarnation):
             self._dial_later(peer)
             return
-        host.say(lambda: f"-- {node_name(host.node)} dials {node_name(peer)}")
+        host.trace_line(lambda: f"-- {node_name(host.node)} dials {node_name(peer)}")
         if not far.peer_links.has_closed(host.node):
             far.on_link_closed(host.node)  # a newer link replaces an older one
         for one, other in ((host, far), (far, host)):
             one.on_link_opened(other.node)
 
     def remembered_by(self, peer: NodeId) -> Watermark:
-        """What the other end tells in its greeting."""
+        """Return the watermark that ``peer`` reports for this node in its handshake."""
         host = self._host
         return host.peers[peer].driver.replica.peers.remembered(host.node, host.first_incarnation)
 
-    def ask_back(self, peer: NodeId) -> None:
-        """At home, as often as it takes: a question is lost where packets do not go both ways."""
+    def request_watermark(self, peer: NodeId) -> None:
+        """Request this node's watermark from ``peer`` for the rollback check, retrying while it is unreachable."""
         host, far = self._host, self._host.peers[peer]
         if far.is_up and not far.is_paused and host.network.can_connect(host.node, peer):
-            host.put(Remembered(peer, self.remembered_by(peer), host.world.now_s - far.started_at_s))
+            host.put(Remembered(peer, self.remembered_by(peer), host.scheduler.now_s - far.started_at_s))
         else:
-            host.later(ASKED_EACH_S, self.ask_back, peer)
+            host.later(WATERMARK_RETRY_S, self.request_watermark, peer)
 
     def ask_identity(self) -> None:
         """Send a request for each open inquiry that has none in flight, as ``node.runtime.identity_requests`` does."""
@@ -213,7 +236,7 @@ class SimPeers:
         for peer in host.driver.identity_check.inquiries:
             if peer not in self._identity_requests:
                 self._identity_requests.add(peer)
-                host.later(host.network.weather.delay_s, self._answer_identity, peer)
+                host.later(host.network.faults.delay_s, self._answer_identity, peer)
 
     def _answer_identity(self, peer: NodeId) -> None:
         host, far = self._host, self._host.peers[peer]
@@ -226,7 +249,7 @@ class SimPeers:
                     incarnation=far.incarnation_of(host.node),
                     is_removed=far.driver.replica.membership.was_removed(host.node),
                     genesis=far.driver.genesis,
-                    uptime_s=host.world.now_s - far.started_at_s,
+                    uptime_s=host.scheduler.now_s - far.started_at_s,
                     is_authenticated=False,
                 )
             )
@@ -235,7 +258,7 @@ class SimPeers:
         host.later(RETRY_INTERVAL_S, self._identity_requests.discard, peer)
 
     def on_opened(self, peer: NodeId) -> None:
-        """There is a new link."""
+        """Record that a new connection to ``peer`` is open."""
         self._closed.discard(peer)
-        self._greeted.add(peer)
+        self._handshaken.add(peer)
         self._host.network.renew(self._host.node, peer)

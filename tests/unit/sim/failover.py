@@ -20,7 +20,7 @@ from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host
 from replog.sim.host.options import HostOptions
 from replog.sim.network import Network, NetworkFaultParameters
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.sim.workload import RegisterWorkload
 
 
@@ -35,36 +35,36 @@ class Failover(NamedTuple):
 
 def crash_a_leader(seed: int, *, replicas: int, delay_s: float) -> Failover:
     """A quiet cluster with a settled leader; it is killed at a random moment."""
-    world = World(seed)
-    network = Network(world, NetworkFaultParameters(delay_s=delay_s))
+    scheduler = Scheduler(seed)
+    network = Network(scheduler, NetworkFaultParameters(delay_s=delay_s))
     membership = Membership(1, tuple(NodeId(n) for n in range(1, replicas + 1)))
     checker = ProtocolChecker(membership)
     options = HostOptions(paxos=PaxosOptions(), sessions=SessionOptions(), node=NodeOptions())
     hosts = {
         node: Host(
-            world,
+            scheduler,
             network,
             checker,
             RegisterWorkload(),
             options,
-            SimDisk(b"failover", node, b"%d" % node, membership, random=world.stream(f"disk {node}")),
+            SimDisk(b"failover", node, b"%d" % node, membership, random=scheduler.stream(f"disk {node}")),
         )
         for node in membership.members
     }
     for host in hosts.values():
         host.peers = {node: other for node, other in hosts.items() if node != host.node}
         host.start()
-    world.run(3.0 + world.stream("crash").random())
+    scheduler.run(3.0 + scheduler.stream("crash").random())
     (old,) = [host for host in hosts.values() if host.replica is not None and host.replica.is_leading]
     others = [host for host in hosts.values() if host is not old]
     ballots_before = _ballots(others)
     chosen_before = checker.chosen_through
-    crashed_at_s = world.now_s
+    crashed_at_s = scheduler.now_s
     old.crash("killed")
     while checker.chosen_through == chosen_before:
-        world.run(world.now_s + 0.0005)
+        scheduler.run(scheduler.now_s + 0.0005)
     return Failover(
-        (world.now_s - crashed_at_s) / PaxosOptions().heartbeat_interval_s, _ballots(others) - ballots_before
+        (scheduler.now_s - crashed_at_s) / PaxosOptions().heartbeat_interval_s, _ballots(others) - ballots_before
     )
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from replog.paxos.ballot import NodeId, Slot
 from replog.sim.host.host import Host
-from replog.sim.host.options import DiskWeather
+from replog.sim.host.options import DiskFaultParameters
 from replog.sim.runner import Simulation
 from replog.sim.workload import Register, RegisterWorkload
 from replog.state_machine import Command, State
@@ -38,7 +38,7 @@ class SignedWorkload(RegisterWorkload):
         return Signed(self._hand)
 
 
-def life(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]], dict[NodeId, Host]]:
+def simulate(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]], dict[NodeId, Host]]:
     """What each of three nodes told of its state in one life, and how they stand a while after its faults have ended.
 
     ``hands`` are by node, the usual one where there is none.
@@ -55,7 +55,7 @@ def life(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]], di
 
     simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=0, trace=hear)
     simulation.checker.on_applied = look_away  # type: ignore[method-assign]
-    faults, hosts, world = simulation.faults, simulation.hosts, simulation.world
+    faults, hosts, scheduler = simulation.faults, simulation.hosts, simulation.scheduler
     faults._mix = ["crash", "crash_all", "pause", "partition", "one_way_cut", "flap", "slow_disk", "hand_over"]
     for node, host in hosts.items():
         host.workload = SignedWorkload(hands.get(node, b""))
@@ -67,15 +67,15 @@ def life(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]], di
         client.start()
     faults.start()
     faults.revive()
-    world.run(2.0)
+    scheduler.run(2.0)
     faults.end()
     simulation.network.heal_all()
     for host in hosts.values():
-        host.weather = DiskWeather()
+        host.faults = DiskFaultParameters()
         host.resume()
         if not host.is_up:
             host.start()
-    world.run(world.now_s + 8.0)
+    scheduler.run(scheduler.now_s + 8.0)
     return told, hosts
 
 
@@ -85,7 +85,7 @@ SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_odd_one_ends_after_every_fault(seed: int) -> None:
     """And only it; the others know that they are right."""
-    told, hosts = life(seed, {2: b"n2"})
+    told, hosts = simulate(seed, {2: b"n2"})
     assert "state_diverged" in told[NodeId(2)]
     replicas = {node: host.replica for node, host in hosts.items()}
     assert replicas.pop(NodeId(2)) is None
@@ -95,7 +95,7 @@ def test_the_odd_one_ends_after_every_fault(seed: int) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_three_states_are_told_after_every_fault(seed: int) -> None:
     """By all three, for as long as it is so."""
-    told, hosts = life(seed, {1: b"n1", 2: b"n2", 3: b"n3"})
+    told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"})
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))
     up = [replica for node in (1, 2, 3) if (replica := hosts[NodeId(node)].replica) is not None]
     assert len(up) == 3

@@ -6,7 +6,7 @@ import pytest
 
 from replog.paxos.ballot import Slot
 from replog.sim.checkers.protocol import ViolationFound
-from replog.sim.clients.links import LinkWeather
+from replog.sim.clients.links import LinkFaultParameters
 from replog.sim.clients.subscriber import Follower
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
@@ -27,10 +27,10 @@ def test_a_follower_that_is_told_something_else_than_the_log_says_so(told: Entri
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():
         host.start()
-    follower = Follower(9, simulation.world, simulation.hosts, LinkWeather(), simulation.checker)
+    follower = Follower(9, simulation.scheduler, simulation.hosts, LinkFaultParameters(), simulation.checker)
     follower.start()
     assert follower.link is not None
     follower.link.carry([told], 0)
     with pytest.raises(ViolationFound) as found:
-        simulation.world.run(0.01)
+        simulation.scheduler.run(0.01)
     assert found.value.violation.checker == "a follower sees the log"

@@ -68,7 +68,7 @@ def test_a_start_finds_what_is_durable_wherever_the_power_went(seed: int) -> Non
                 store.finish()
             else:
                 some_step(store, disk, chance)
-        if not disk.has_struck and chance.random() < 0.7:
+        if not disk.has_failed and chance.random() < 0.7:
             continue
         disk.power_on()
         disk.cut_after(chance.choice((0, math.inf)))

@@ -165,7 +165,7 @@ def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monke
     write = SimLogPort.write
 
     def talkative(port: SimLogPort, ticket: int, asked: LogWrite, *, may_wait: bool) -> bool:
-        port._host.put(LogFull(port._host.weather.is_full))
+        port._host.put(LogFull(port._host.faults.is_full))
         return write(port, ticket, asked, may_wait=may_wait)
 
     monkeypatch.setattr(SimLogPort, "write", talkative)

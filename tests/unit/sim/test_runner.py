@@ -253,12 +253,12 @@ def test_no_processes_are_no_processes(jobs: int) -> None:
     """Nor as many as no machine has."""
     assert run(build_app(), ["sim", "--seeds=0:1", "--jobs", str(jobs)]) == ConfigError.exit_code
     if jobs < 1:
-        with pytest.raises(ConfigError, match="run nothing"):
+        with pytest.raises(ConfigError, match="processes must be at least 1"):
             run_seeds(range(1), processes=jobs)
 
 
 @pytest.mark.parametrize("wrong", [{"seed": "1"}, {"seed": None}, {"replicas": 2.0}, {"steps": "9"}])
 def test_a_seed_that_can_not_be_meant(wrong: dict[str, Any]) -> None:
     """Anything hashable would make a life, and none that could be had again from the command line."""
-    with pytest.raises(ConfigError, match=f"{next(iter(wrong))} is a whole number"):
+    with pytest.raises(ConfigError, match=f"{next(iter(wrong))} must be an integer"):
         run_seed(**{"seed": 1, **wrong})

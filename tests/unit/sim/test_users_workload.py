@@ -72,11 +72,11 @@ def test_commands_of_any_length_are_answered(run) -> None:  # type: ignore[no-un
 @pytest.mark.parametrize(
     ("parts", "said"),
     [
-        ({"machine": "Other()"}, "gives a Other, and Machine is asked for"),
-        ({"machine": "Machine"}, "gives the class Machine itself"),
-        ({"command": "'text'"}, "command.* gives a str, not bytes"),
-        ({"command": "b'again'"}, "makes b'again' twice"),
-        ({"command": "bytes(2**20)"}, "one of 1,048,576 bytes"),
+        ({"machine": "Other()"}, "returned a Other, but must return an instance of Machine"),
+        ({"machine": "Machine"}, "returned the class Machine itself"),
+        ({"command": "'text'"}, "command.* must return bytes, not str"),
+        ({"command": "b'again'"}, "returned b'again' twice"),
+        ({"command": "bytes(2**20)"}, "returned 1,048,576 bytes"),
     ],
 )
 def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]

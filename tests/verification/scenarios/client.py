@@ -16,7 +16,7 @@ from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot, node_name
 from replog.sim.host.client_port import SimLink
 from replog.sim.host.host import Host
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import (
     ClientMessage,
     Entries,
@@ -55,9 +55,9 @@ class StageClient:
 
     name = ""
 
-    def __init__(self, number: int, world: World, say: Callable[[str], None]) -> None:
+    def __init__(self, number: int, scheduler: Scheduler, say: Callable[[str], None]) -> None:
         self._number = number
-        self._world = world
+        self._scheduler = scheduler
         self._say = say
         self._sessions = 0
         self._node = ""
@@ -135,7 +135,7 @@ class StageClient:
         """Send all pending requests, and schedule the session's next retry."""
         if self._link is None:
             return
-        now_s, session = self._world.now_s, self.session
+        now_s, session = self._scheduler.now_s, self.session
         messages: list[ClientMessage] = [*session.take_submissions(now_s)]
         messages += self._reads.take(now_s, is_accepting=session.is_accepting)
         for message in messages:
@@ -145,7 +145,7 @@ class StageClient:
             self._link.receive(messages)
         deadline_s = min(session.deadline_s, self._reads.deadline_s)
         if deadline_s < math.inf:
-            self._world.after(max(0.0, deadline_s - now_s), self.flush)
+            self._scheduler.after(max(0.0, deadline_s - now_s), self.flush)
 
     # --- called by the simulated node ---
 
@@ -156,11 +156,11 @@ class StageClient:
             if isinstance(message, QueryAnswers):
                 self._reads.on_answers(message)
             elif isinstance(message, QueryRefused):
-                self._reads.on_refused(message, self._world.now_s)
+                self._reads.on_refused(message, self._scheduler.now_s)
             else:
-                self.session.on_message(message, self._world.now_s)
+                self.session.on_message(message, self._scheduler.now_s)
                 if isinstance(message, NotLeader) and self.session.is_accepting:
-                    self._reads.on_leads(self._world.now_s)
+                    self._reads.on_leads(self._scheduler.now_s)
         self.flush()
 
     def on_closed(self) -> None:

@@ -30,9 +30,9 @@ from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.sim.checkers.protocol import ProtocolChecker
 from replog.sim.disk import SimDisk
 from replog.sim.host.host import Host, address_of
-from replog.sim.host.options import DiskWeather, HostOptions
+from replog.sim.host.options import DiskFaultParameters, HostOptions
 from replog.sim.network import Network, NetworkFaultParameters
-from replog.sim.scheduler import World
+from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 
@@ -47,8 +47,8 @@ WRITE_S = 0.001
 class StageNetwork(Network):
     """Delivers each message after one millisecond, unless the scenario drops, holds or slows it."""
 
-    def __init__(self, world: World) -> None:
-        super().__init__(world, NetworkFaultParameters(delay_s=0.001))
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__(scheduler, NetworkFaultParameters(delay_s=0.001))
         self.lost: set[tuple[str, Pair]] = set()
         self.holding: set[tuple[str, Pair]] = set()
         self.held: list[tuple[Pair, Message]] = []
@@ -63,14 +63,14 @@ class StageNetwork(Network):
         if self.holding & {(kind, pair), ("all", pair)}:
             self.held.append((pair, message))
             return []
-        if not self.weather.value_bytes_per_s:
-            return [self.weather.delay_s]
-        return [self._behind_the_last(sender, target, self.weather.delay_s, self.carried_s(message))]
+        if not self.faults.value_bytes_per_s:
+            return [self.faults.delay_s]
+        return [self._ordered_delay_s(sender, target, self.faults.delay_s, self.carried_s(message))]
 
     def say_sent(self, sender: NodeId, target: NodeId, message: Message, *, is_lost: bool) -> None:
         is_held = bool(self.held) and self.held[-1][1] is message and self.held[-1][0] == (sender, target)
         fate = "   (held)" if is_held else "   (lost)" if is_lost else ""
-        self._world.say(describe_message(sender, target, message) + fate)
+        self._scheduler.trace_line(describe_message(sender, target, message) + fate)
 
 
 class StageChecker(ProtocolChecker):
@@ -113,7 +113,7 @@ class Stage:
             self._say(words.removeprefix("-- "))
 
     def _say(self, words: str) -> None:
-        milliseconds = (self.world.now_s - self._began_s) * 1000
+        milliseconds = (self.scheduler.now_s - self._began_s) * 1000
         self._said.append(f"{milliseconds:6.0f} ms  {words}")
 
     # --- building ---
@@ -124,8 +124,8 @@ class Stage:
         ``nodes=6`` also creates n4 to n6 as non-members. ``witness=3`` makes n3 a witness.
         """
         settings = {name: _number(name, value) for name, _, value in (word.partition("=") for word in words[1:])}
-        self.world = World(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
-        self.network = StageNetwork(self.world)
+        self.scheduler = Scheduler(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
+        self.network = StageNetwork(self.scheduler)
         witness = int(settings.pop("witness", 0))
         witnesses = (Member(NodeId(witness), is_witness=True),) if witness else ()
         voters = tuple(NodeId(n) for n in range(1, int(words[0]) + 1))
@@ -136,18 +136,18 @@ class Stage:
         self.workloads = {node: NotebookWorkload() for node in nodes}
         self.hosts = {
             node: Host(
-                self.world,
+                self.scheduler,
                 self.network,
                 self.checker,
                 self.workloads[node],
                 options,
-                SimDisk(b"staged", node, b"%d" % node, self.membership, random=self.world.stream(f"disk {node}")),
+                SimDisk(b"staged", node, b"%d" % node, self.membership, random=self.scheduler.stream(f"disk {node}")),
             )
             for node in nodes
         }
         for host in self.hosts.values():
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
-            host.weather = DiskWeather(write_s=WRITE_S)
+            host.faults = DiskFaultParameters(write_s=WRITE_S)
             host.start()
         self._run(0.004)
         self._said.clear()
@@ -158,7 +158,7 @@ class Stage:
         self.do_elect(words[:1])
         self.do_session(["c", words[0]])
         self._run(0.3)
-        self._began_s = self.world.now_s
+        self._began_s = self.scheduler.now_s
         self._said.clear()
 
     def do_elect(self, words: list[str]) -> None:
@@ -191,12 +191,12 @@ class Stage:
         self._until(words)
 
     def _run(self, seconds: float) -> None:
-        self.world.run(self.world.now_s + seconds)
+        self.scheduler.run(self.scheduler.now_s + seconds)
 
     def _until(self, words: list[str]) -> None:
-        end_s = self.world.now_s + UNTIL_MAX_S
+        end_s = self.scheduler.now_s + UNTIL_MAX_S
         while not self._holds(words):
-            assert self.world.now_s < end_s, f"not within {UNTIL_MAX_S:.0f} s; {self._roles()}"
+            assert self.scheduler.now_s < end_s, f"not within {UNTIL_MAX_S:.0f} s; {self._roles()}"
             self._run(0.001)
 
     # --- clients ---
@@ -210,7 +210,7 @@ class Stage:
         self._until(["session", name])
 
     def _client(self, name: str) -> StageClient:
-        return StageClient(len(self._clients), self.world, lambda words: self._say(f"{name} {words}"))
+        return StageClient(len(self._clients), self.scheduler, lambda words: self._say(f"{name} {words}"))
 
     def do_submit(self, words: list[str]) -> None:
         """``submit n1 a b [by d]``: send commands a and b to n1 as one submission."""
@@ -248,12 +248,12 @@ class Stage:
 
     def do_intrude(self, words: list[str]) -> None:
         """``intrude n1 2 x by d``: make d submit x as number 2 of c's session, with its own key and then with c's."""
-        stranger, words = self._by(words)
-        stranger.go_to(self._host(words[0]))
+        adversary, words = self._by(words)
+        adversary.go_to(self._host(words[0]))
         victim = self._clients["c"]
-        for key in (stranger.key, victim.key):
+        for key in (adversary.key, victim.key):
             forged = Commands(victim.session.number, int(words[1]), 1, [words[2].encode()], key)
-            stranger.forge([_submit(stranger, forged)])
+            adversary.forge([_submit(adversary, forged)])
 
     def do_read(self, words: list[str]) -> None:
         """``read n1``: start a linearizable read of the whole state."""
@@ -287,15 +287,15 @@ class Stage:
         """``crash n1 [losing|keeping|tearing its write]``: crash n1; none, all or part of a pending write survives."""
         for node in self._nodes(words[0]):
             host = self.hosts[node]
-            host.weather.unheard_rate = float("keeping" in words)
-            host.weather.tear_rate = float("tearing" in words)
+            host.faults.unacknowledged_write_rate = float("keeping" in words)
+            host.faults.tear_rate = float("tearing" in words)
             host.crash("killed")
 
     def do_start(self, words: list[str]) -> None:
         """``start n1 [cut]``: start n1. With ``cut``, the power fails before any startup write is durable."""
         for node in self._nodes(words[0]):
             host = self.hosts[node]
-            host.weather = DiskWeather(write_s=WRITE_S)
+            host.faults = DiskFaultParameters(write_s=WRITE_S)
             if "cut" in words:
                 host.disk.cut_after(0)
             host.start()
@@ -318,31 +318,31 @@ class Stage:
 
     def do_stall(self, words: list[str]) -> None:
         """``stall n1 800 ms``: make each later write of n1 take that long."""
-        self._host(words[0]).weather = DiskWeather(write_s=_seconds(words[1:]))
+        self._host(words[0]).faults = DiskFaultParameters(write_s=_seconds(words[1:]))
 
     def do_calm(self, words: list[str]) -> None:
         """``calm n1``: make n1's disk fast again, with free space."""
-        self._host(words[0]).weather = DiskWeather(write_s=WRITE_S)
+        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S)
 
     def do_full(self, words: list[str]) -> None:
         """``full n1 [state|both]``: make n1's log disk, state disk or both nearly full."""
         what = words[1] if len(words) > 1 else "log"
-        self._host(words[0]).weather = DiskWeather(
+        self._host(words[0]).faults = DiskFaultParameters(
             write_s=WRITE_S, is_full=what != "state", is_state_full=what in ("state", "both")
         )
 
     def do_fill(self, words: list[str]) -> None:
         """``fill n1``: leave no space for accepted values on n1's log disk, until ``calm``."""
-        self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, is_full=True, has_no_room=True)
+        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S, is_full=True, has_no_room=True)
 
     def do_kill(self, words: list[str]) -> None:
         """``kill n3 after StoreChunk``, ``kill n3 before any``: crash n3 at its next job of that or any type."""
         when = words[1] if words[2] == "any" else f"{words[1]} {words[2]}"
-        self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, crash_at_job=when)
+        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S, crash_at_job=when)
 
     def do_hang(self, words: list[str]) -> None:
         """``hang n1``: block n1's state flushes, so that it stops applying slots."""
-        self._host(words[0]).weather = DiskWeather(write_s=WRITE_S, is_state_hanging=True)
+        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S, is_state_hanging=True)
 
     def do_fail(self, words: list[str]) -> None:
         """``fail n1``: make n1's next write fail."""
@@ -441,7 +441,7 @@ class Stage:
 
     def do_slow(self, words: list[str]) -> None:
         """``slow 100``: limit each connection to 100 bytes of values per second. Other messages queue behind them."""
-        self.network.weather.value_bytes_per_s = float(words[0])
+        self.network.faults.value_bytes_per_s = float(words[0])
 
     def do_reset(self, words: list[str]) -> None:
         """``reset n1 - n3``: close the connection and reopen it immediately."""
@@ -486,8 +486,8 @@ class Stage:
 
     def _arrive(self, sender: NodeId, target: NodeId, message: Message) -> None:
         host = self.hosts[target]
-        self.world.say(f"{describe_message(sender, target, message)}   (arrives)")
-        host.receive(host.life, sender, self.hosts[sender].disk.identity.incarnation, message)
+        self.scheduler.trace_line(f"{describe_message(sender, target, message)}   (arrives)")
+        host.receive(host.run_number, sender, self.hosts[sender].disk.identity.incarnation, message)
 
     # --- expectations ---
 
@@ -502,7 +502,7 @@ class Stage:
 
     def is_ahead(self, words: list[str]) -> bool:
         """``ahead 3600 s``: the newest batch's log time is that far ahead of the true time, within a second."""
-        return abs(self.checker.stamp_ms - self.world.true_ms() - _seconds(words) * 1000) < 1000
+        return abs(self.checker.stamp_ms - self.scheduler.true_ms() - _seconds(words) * 1000) < 1000
 
     def do_expect(self, words: list[str]) -> None:
         """``expect leader n2``, ``expect not done a``: fail the scenario unless the condition holds."""

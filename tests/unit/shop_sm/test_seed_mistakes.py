@@ -235,9 +235,9 @@ def test_9_what_was_accepted_but_never_chosen_is_not_copied() -> None:
     """A server is not told that an order is chosen because another one holds it: it must have a quorum's votes."""
     lone = AcceptedSlot(Slot(1), ballot(1, 1), 1, encode_value(SlotBatch(1, [FIRST])))
     role, _ = leading()
-    assert role.chosen_through == 0
+    assert role.inflight.chosen_through == 0
     role.on_accepted(N1, Accepted(ballot(1), Slot(1), Slot(1)))
-    assert role.chosen_through == 0
+    assert role.inflight.chosen_through == 0
     turn = Outbox(N1)
     holder = acceptor(turn, recovered(promise=ballot(1, 1), accepted=(lone,)))
     assert list(holder.accepted) == [1]

@@ -246,8 +246,8 @@ class CommandLoop:
             raise Lacking(
                 f"a command in slot {run.slot} had too little memory: this process cannot allocate the "
                 f"{COMMAND_MEMORY_BYTES:,} bytes that each command may use. Other replicas may have run the command, "
-                "so this node does not answer it. Give the process (LimitAS, MemoryMax, ulimit -v) or the machine "
-                "more memory, then restart the node."
+                "so this node does not answer it. To fix this, give the process more memory (LimitAS, "
+                "MemoryMax, ulimit -v) or add memory to the machine, then restart the node."
             )
         if issubclass(kind, _TRANSIENT_ERRORS) and self._run_again != (run.slot, offset):
             self._run_again = (run.slot, offset)

@@ -78,9 +78,9 @@ class Preflight:
         if max(voters | learners) >= current.unused_from + NODES_AHEAD_MAX:
             reason = f"node ids must be assigned in sequence; the next unused id is {node_name(current.unused_from)}"
             return NoChange(Code.ID_USED, reason)
-        strangers = voters.difference(current.members)
-        if strangers:
-            return NoChange(Code.NO_LEARNER, f"{_names(strangers)} must join as a learner first")
+        non_members = voters.difference(current.members)
+        if non_members:
+            return NoChange(Code.NO_LEARNER, f"{_names(non_members)} must join as a learner first")
         return None
 
     def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:

@@ -50,7 +50,7 @@ def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.Monke
     applier.end_flush()
     assert Applier(Ledger(), store).applied_through == 1
     monkeypatch.setattr(metadata, "APPLY_VERSION", APPLY_VERSION - 1)
-    with pytest.raises(StorageError, match=f"has version {APPLY_VERSION} there, and {APPLY_VERSION - 1} in this"):
+    with pytest.raises(StorageError, match=f"is {APPLY_VERSION}, and this program has version {APPLY_VERSION - 1}"):
         Applier(Ledger(), store)
 
 

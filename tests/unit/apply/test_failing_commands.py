@@ -206,7 +206,7 @@ def test_a_process_without_memory_answers_nothing(monkeypatch: pytest.MonkeyPatc
         return b"done"
 
     run = Run(apply)
-    with pytest.raises(Lacking, match=r"found too little memory.*1,073,741,824 bytes.*LimitAS.*start again"):
+    with pytest.raises(Lacking, match=r"had too little memory.*1,073,741,824 bytes.*LimitAS.*restart the node"):
         run(b"a", b"b")
     for forbidden in (lambda: run(b"c"), run.applier.begin_flush):
         with pytest.raises(StorageError, match="half applied"):

@@ -159,7 +159,7 @@ def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytes
     theirs = run_under(SessionOptions(), [value for _, value in three_puts()[:3]]).digest.hex()
     assert replay(run_under(SessionOptions(), []), three_puts(), digests={Slot(3): theirs}).compared_through == 3
     applier = run_under(SessionOptions(), [])
-    with pytest.raises(Refused, match="behind slot 4 this is another state"):
+    with pytest.raises(Refused, match="after slot 4 the replayed state differs"):
         replay(applier, three_puts(), digests={Slot(4): theirs})
     assert applier.durable_through == 3
 

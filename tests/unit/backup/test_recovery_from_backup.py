@@ -65,7 +65,7 @@ def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Pat
         recover(plan, quick_path / "new", make_machine=Older, **given)
     _, _, replayed = recover(plan, quick_path / "new", make_machine=Ledger, **given)
     assert (replayed.compared_through, replayed.is_doubtful) == (8, False)
-    with pytest.raises(Refused, match="behind slot 8"):
+    with pytest.raises(Refused, match="after slot 8"):
         verify_recovered(plan, quick_path / "new", make_machine=Older, **given)
 
 
@@ -82,7 +82,7 @@ def test_another_python_than_the_backups_is_refused(
     """How deep a command may recurse depends on it."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
     monkeypatch.setattr(replay, "python_tag", lambda: "cpython-399")
-    with pytest.raises(Refused, match="might lead elsewhere with cpython-399"):
+    with pytest.raises(Refused, match="cpython-399 might compute a different state"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 
 

@@ -71,7 +71,7 @@ def test_ballots_of_a_later_era_are_above_all_before() -> None:
     for one in (ballot(7, 2), second_era(17, 1), floor_of_era(9), BALLOT_ZERO):
         assert parse_ballot(str(one)) == one
     for wrong in ("", "n1", "7", "v/7.n1", "v2/7", "x.n1"):
-        with pytest.raises(ValueError, match="no ballot"):
+        with pytest.raises(ValueError, match="not a ballot"):
             parse_ballot(wrong)
 
 
@@ -85,7 +85,7 @@ def test_a_membership_before_the_first_change_has_the_bytes_it_always_had() -> N
 def test_an_id_is_never_used_again() -> None:
     """M8: what was never used begins above every member there ever was."""
     assert (THREE.unused_from, NEXT.unused_from) == (N4, N5)
-    with pytest.raises(ValueError, match="never used"):
+    with pytest.raises(ValueError, match="must be above the highest member"):
         Membership(2, (N1, N5), (), N4)
 
 
@@ -253,7 +253,7 @@ def test_new_voters_that_are_not_reached_are_no_quorum() -> None:
     assert leader.is_leading
     refusal = leader.change_members((first, leader.node))
     assert refusal is not None
-    assert "make a quorum" in refusal.reason
+    assert "a quorum needs" in refusal.reason
 
 
 def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
@@ -266,7 +266,7 @@ def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
     leader._proposer.inflight.next_slot = Slot(leader.chosen_through + 1)
     refusal = leader.change_members((first, leader.node))
     assert refusal is not None
-    assert "make a quorum" in refusal.reason
+    assert "a quorum needs" in refusal.reason
 
 
 # --- the stop ---

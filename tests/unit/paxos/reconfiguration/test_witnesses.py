@@ -110,7 +110,7 @@ def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
     peers[N4].compacted_through = Slot(80)
     found = preflight._check_retention(frozenset({N1, N2, N4}), described)
     assert found is not None
-    assert (found.code, found.may_pass, "n2 lacks" in found.reason) == (NoChangeCode.BEHIND, True, True)
+    assert (found.code, found.may_pass, "n2 is missing" in found.reason) == (NoChangeCode.BEHIND, True, True)
     assert preflight._check_retention(frozenset({N1, N2, N3}), described) is None, "it kept what n2 lacks"
     peers[N4].compacted_through = Slot(40)
     assert preflight._check_retention(frozenset({N1, N2, N4}), described) is None
@@ -142,7 +142,7 @@ def test_more_than_half_of_the_voters_keep_the_state() -> None:
     assert leader.membership.witnesses == (N4, N5)
     for few in ((N1, N4), (N1, N2, N4, N5), (N4,)):
         found = refusal(trio, few, ())
-        assert (found.code, "have to keep the state" in found.reason) == (NoChangeCode.FEW_STATES, True)
+        assert (found.code, "must be full replicas" in found.reason) == (NoChangeCode.FEW_STATES, True)
     assert refusal(trio, (N1, N2, N4), ()).code is NoChangeCode.BEHIND
 
 

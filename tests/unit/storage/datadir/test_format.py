@@ -61,7 +61,7 @@ def test_an_interrupted_formatting_is_told_from_a_folder_of_somebody_else(tmp_pa
     """What to do differs, and depends on whether the node ever ran."""
     replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
     (tmp_path / "one" / "identity").unlink()
-    with pytest.raises(replog.Refused, match="has a log and no identity: formatting was interrupted"):
+    with pytest.raises(replog.Refused, match="has a log but no identity file: formatting was interrupted"):
         replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
 
 

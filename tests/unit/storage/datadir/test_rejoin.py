@@ -140,7 +140,7 @@ def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
     with pytest.raises(Refused, match="held by this very process"):
         RejoiningDirectory(directory)
     used.close()
-    with pytest.raises(Refused, match="not formatted"):
+    with pytest.raises(Refused, match="not a data directory"):
         RejoiningDirectory(tmp_path / "absent")
     (directory / "identity").write_bytes(b"damaged")
     with pytest.raises(Refused, match="the directory's node is unknown"):

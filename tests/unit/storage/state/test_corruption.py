@@ -113,7 +113,7 @@ def test_any_flipped_bit_of_a_row_is_found() -> None:
 def test_reading_a_damaged_row_says_so_and_what_to_do(store: LmdbStateStore, path: Path) -> None:
     """One message for every way of reading: the file, the key, and that the log is to be kept."""
     key = flip_row(path, 700)
-    message = rf"state/data\.mdb is damaged: the row b'{key.decode()}' of data.*remove .*state and nothing else.*never"
+    message = rf"state/data\.mdb is corrupt: the row b'{key.decode()}' of data.*remove .*state and nothing else.*never"
     assert store.get(b"row/00000701") is not None
     with pytest.raises(Damaged, match=message):
         store.get(key)
@@ -208,7 +208,7 @@ def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Pat
         file.seek(at)
         file.write((lower - 2).to_bytes(2, "little"))
     (error,) = scrubbed(store)[0]
-    assert f"page {leaf} of the data tree has its records in the wrong places" in str(error)
+    assert f"page {leaf} of the data tree has invalid record offsets" in str(error)
     assert "remove" in str(error)
 
 

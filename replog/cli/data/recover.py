@@ -23,7 +23,7 @@ ConfigFile = Annotated[
 ]
 ArchiveFolder = Annotated[
     Path | None,
-    Parameter(name="--archive", help="The lost cluster's log archive, to check the result against the replicas' state."),
+    Parameter(name="--archive", help="The lost cluster's log archive, to check against the replicas' state."),
 ]
 
 

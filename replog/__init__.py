@@ -1,28 +1,37 @@
-"""A Multi-Paxos replicated log with a distinguished leader, to embed in Python programs.
+"""A Multi-Paxos replicated log to embed in Python programs.
 
-The catalogue of what a program uses. Each name is imported when it is first asked for, so that a command that needs
-few of them starts at once.
+Subclass ``StateMachine``, run replicas with ``open_replica`` or ``replog serve``, and submit commands through
+``connect`` (or ``replog.blocking.connect`` in synchronous code).
+
+The client retries a command across connection failures and leader changes, and the command still runs only once. Each
+command carries a session id and a sequence number (``replog.client.core.session``), and the replicas answer a duplicate
+with the cached reply (``replog.apply.sessions``).
+
+The names of this package are imported on first use, so that command-line tools start quickly.
 """
 
 from __future__ import annotations
 
 TYPE_CHECKING = False
-"""So that nothing at all is imported here: ``typing.TYPE_CHECKING`` is found in the working directory if one is there
-(``command_start``)."""
+"""Defined here so that this module imports nothing: under ``python -m``, a ``typing.py`` in the working directory would
+shadow the standard module (see ``command_start``).
+"""
 
 _HOMES = {
     "Answer": "client",
     "ChangeRefused": "errors",
-    "ClusterReplaced": "errors",
     "Client": "client",
     "ClientOptions": "client",
+    "ClusterReplaced": "errors",
     "Command": "state_machine",
     "CommandFailed": "errors",
     "CommandTooLarge": "errors",
     "Compacted": "errors",
     "ConfigError": "errors",
     "Damaged": "errors",
+    "DataCorrupted": "errors",
     "DecodedEntry": "client",
+    "DiskRolledBack": "errors",
     "EmbeddedReplica": "embedding",
     "LocalCluster": "local_cluster",
     "LogEntry": "wire.client_messages",
@@ -35,6 +44,8 @@ _HOMES = {
     "NotAllowed": "errors",
     "OutcomeUnknown": "errors",
     "Overloaded": "errors",
+    "PermissionDenied": "errors",
+    "QueryResult": "client",
     "Receipt": "client",
     "Refused": "errors",
     "ReplicaConfig": "config",
@@ -56,12 +67,15 @@ _HOMES = {
     "connect": "client",
     "decode_entry": "client",
     "format_directory": "storage.datadir.format",
+    "get_node_status": "client",
     "load_config": "config",
     "local_cluster": "local_cluster",
     "open_replica": "embedding",
+    "query_node": "client",
+    "request_leader_transfer": "client",
     "run_replica": "embedding",
 }
-"""Every public name, and the module it comes from; what follows tells type checkers the same."""
+"""The module that defines each public name. The imports below repeat this table for type checkers."""
 
 if TYPE_CHECKING:
     from .client import Answer as Answer
@@ -70,6 +84,7 @@ if TYPE_CHECKING:
     from .client import DecodedEntry as DecodedEntry
     from .client import LoggedCommand as LoggedCommand
     from .client import Members as Members
+    from .client import QueryResult as QueryResult
     from .client import Receipt as Receipt
     from .client import Timing as Timing
     from .client import TlsOptions as TlsOptions
@@ -78,6 +93,9 @@ if TYPE_CHECKING:
     from .client import ask_transfer as ask_transfer
     from .client import connect as connect
     from .client import decode_entry as decode_entry
+    from .client import get_node_status as get_node_status
+    from .client import query_node as query_node
+    from .client import request_leader_transfer as request_leader_transfer
     from .config import NodeOptions as NodeOptions
     from .config import ReplicaConfig as ReplicaConfig
     from .config import load_config as load_config
@@ -91,10 +109,13 @@ if TYPE_CHECKING:
     from .errors import Compacted as Compacted
     from .errors import ConfigError as ConfigError
     from .errors import Damaged as Damaged
+    from .errors import DataCorrupted as DataCorrupted
+    from .errors import DiskRolledBack as DiskRolledBack
     from .errors import MemberRemoved as MemberRemoved
     from .errors import NotAllowed as NotAllowed
     from .errors import OutcomeUnknown as OutcomeUnknown
     from .errors import Overloaded as Overloaded
+    from .errors import PermissionDenied as PermissionDenied
     from .errors import Refused as Refused
     from .errors import ReplogError as ReplogError
     from .errors import SessionExpired as SessionExpired
@@ -128,7 +149,8 @@ def __getattr__(name: str) -> object:
 
     home = _HOMES[name]
     module = import_module(f".{home}", __name__)
-    # All names of a module at once: importing it puts the module itself where a name of its own may belong.
+    # Bind all of the module's names now: the import binds the submodule itself, which would hide a function with the
+    # same name (``local_cluster``).
     globals().update({other: getattr(module, other) for other in _HOMES if _HOMES[other] == home})
     return globals()[name]
 
@@ -138,7 +160,7 @@ def __dir__() -> list[str]:
 
 
 def _version() -> str:
-    """Of what is installed; a tree that was never installed has none."""
+    """Return the installed version, or ``"unknown"`` for a source tree that is not installed."""
     from importlib.metadata import PackageNotFoundError, version
 
     try:

@@ -1,4 +1,4 @@
-"""``python -m replog`` is the ``replog`` command."""
+"""Run the ``replog`` command as ``python -m replog``."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The client for programs that are not async: scripts, threads, web frameworks with a thread a request.
+"""A synchronous client for scripts, threads and thread-per-request web frameworks.
 
-It is the same client, run by an event loop in a thread of its own. A call from another thread costs about 100 us
-more than one from a trio program; calls from many threads share its connection and leave together.
+It runs the async client on an event loop in a background thread. Each call costs about 100 microseconds more than one
+from a trio program. Calls from all threads share one connection and are batched together.
 
-The thread ends with the program, also where the client was never closed.
+The background thread is a daemon, so an unclosed client does not keep the program from exiting.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from .errors import Unavailable
 _T = TypeVar("_T")
 
 LEAVING_S = 5.0
-"""A client that is left waits at most this long for calls that have been told to end."""
+"""The longest time that a closing client waits for its cancelled calls to finish."""
 
 
 class Client:
-    """See ``replog.Client``: the same methods, which return when the answer is there. Safe from any thread."""
+    """A thread-safe, blocking version of ``replog.Client``. Create it with ``replog.blocking.connect``."""
 
     __reduce__ = not_shared
 
@@ -38,35 +38,35 @@ class Client:
         self._runner = runner
 
     def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:
-        """See ``replog.Client.submit``."""
+        """Append a command to the log and wait until it has been applied. See ``replog.Client.submit``."""
         return self._runner.call(self._runner.client.submit(payload, timeout=timeout))
 
     def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:
-        """See ``replog.Client.submit_many``."""
+        """Append several commands in order and wait for all of them. See ``replog.Client.submit_many``."""
         return self._runner.call(self._runner.client.submit_many(payloads, timeout=timeout))
 
     def query(
         self, request: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> bytes:
-        """See ``replog.Client.query``."""
+        """Run a read-only query and return the reply. See ``replog.Client.query``."""
         return self._runner.call(self._runner.client.query(request, consistency=consistency, timeout=timeout))
 
     def read(
         self, request: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Answer:
-        """See ``replog.Client.read``."""
+        """Run a query and return the reply with the last applied slot. See ``replog.Client.read``."""
         return self._runner.call(self._runner.client.read(request, consistency=consistency, timeout=timeout))
 
     def status(self, *, timeout: float = 2.0) -> NodeStatus:
-        """See ``replog.Client.status``."""
+        """Return the status of the connected node. See ``replog.Client.status``."""
         return self._runner.call(self._runner.client.status(timeout=timeout))
 
     def transfer_leadership(self, target: str = "", *, timeout: float = 5.0) -> None:
-        """See ``replog.Client.transfer_leadership``."""
+        """Ask the leader to transfer leadership. See ``replog.Client.transfer_leadership``."""
         self._runner.call(self._runner.client.transfer_leadership(target, timeout=timeout))
 
     def members(self, *, is_stale: bool = False, timeout: float = 5.0) -> Members:
-        """See ``replog.Client.members``."""
+        """Return the cluster membership. See ``replog.Client.members``."""
         return self._runner.call(self._runner.client.members(is_stale=is_stale, timeout=timeout))
 
     def change_members(
@@ -81,7 +81,7 @@ class Client:
         is_dry_run: bool = False,
         timeout: float = 10.0,
     ) -> Members:
-        """See ``replog.Client.change_members``."""
+        """Change the membership and wait until the change is committed. See ``replog.Client.change_members``."""
         return self._runner.call(
             self._runner.client.change_members(
                 voters,
@@ -96,7 +96,7 @@ class Client:
         )
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
-        """See ``replog.Client.follow``."""
+        """Return an endless iterator over the committed log entries. See ``replog.Client.follow``."""
 
         async def begin() -> AsyncFollowedLog:
             return self._runner.client.follow(from_slot, genesis=genesis)
@@ -105,11 +105,11 @@ class Client:
 
 
 class FollowedLog(Iterator[LogEntry]):
-    """The log's entries, slot by slot, for ever. Made by ``Client.follow``.
+    """An endless blocking iterator over the committed log entries, in slot order. ``Client.follow`` creates it.
 
-    After any error it can be read on, also after one that struck the waiting thread, as Ctrl-C does or whatever else a
-    signal's handler raises: what came meanwhile is the next entry. Where handlers raise, read it with ``for``: behind a
-    ``next(log)`` one may still run before the program has the entry, and only the gap in ``slot`` tells.
+    Iteration can continue after any exception without losing an entry, including ``KeyboardInterrupt`` and other
+    exceptions from signal handlers. If your signal handlers raise, iterate with ``for``. With ``next(log)``, a handler
+    can run after the call returns but before the entry is assigned, and only a gap in ``slot`` reveals the loss.
     """
 
     __reduce__ = not_shared
@@ -117,23 +117,24 @@ class FollowedLog(Iterator[LogEntry]):
     def __init__(self, runner: _Runner, entries: AsyncFollowedLog) -> None:
         self._runner = runner
         self._entries = entries
-        self._turn = asyncio.Lock()
-        self._untaken: LogEntry | None = None
-        """Read from the log, and not known to have come to a caller."""
+        self._step_lock = asyncio.Lock()
+        self._undelivered: LogEntry | None = None
+        """An entry that was read from the log but may not have reached the caller yet."""
         self._is_read = False
 
     @property
     def genesis(self) -> str:
-        """See ``replog.Client.follow``: which log it is."""
+        """The identity of the log. Pass it to ``Client.follow`` when resuming."""
         return self._entries.genesis
 
     def __next__(self) -> LogEntry:
         if self._is_read:
-            raise RuntimeError("another thread waits for this log's next entry; each reader follows it for itself")
+            raise RuntimeError("another thread is already waiting for this log's next entry; call follow() in each one")
         self._is_read = True
         try:
             entry = self._runner.call(self._step())
-            self._untaken = None  # no call from here on: a signal's handler runs behind one
+            # Make no function call after this line: a signal handler could run and lose the entry.
+            self._undelivered = None
             return entry
         except StopAsyncIteration:
             raise StopIteration from None
@@ -141,24 +142,28 @@ class FollowedLog(Iterator[LogEntry]):
             self._is_read = False
 
     async def _step(self) -> LogEntry:
-        """In the client's thread, where no signal strikes. A step whose caller was interrupted ends first."""
-        async with self._turn:
-            if self._untaken is None:
-                self._untaken = await anext(self._entries)
-            return self._untaken
+        """Return the next entry. This runs in the client's thread, where signal handlers never run.
+
+        The lock makes it wait for an earlier step whose caller was interrupted.
+        """
+        async with self._step_lock:
+            if self._undelivered is None:
+                self._undelivered = await anext(self._entries)
+            return self._undelivered
 
     def close(self) -> None:
-        """Stop reading; a thread that waits for the next entry hears that there is none."""
+        """Close the iterator. A thread that is waiting for an entry sees the iteration end."""
         if not self._runner.obstacle():
-            with suppress(Unavailable):  # the client was left, which has closed it already
+            with suppress(Unavailable):  # Closing the client has already closed the iterator.
                 self._runner.call(self._entries.aclose())
-                self._untaken = None
+                self._undelivered = None
 
 
 class _Call(Generic[_T]):
-    """A task of the client's loop, and the thread that waits for it.
+    """A coroutine that runs on the client's event loop while the calling thread waits for its result.
 
-    A ``Future`` has a lock that both take. A signal's handler that raises may leave it taken, and the loop would stand.
+    ``concurrent.futures.Future`` is unsuitable because both threads take its lock. A signal handler that raises could
+    leave that lock held and deadlock the event loop.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, _T]) -> None:
@@ -169,25 +174,25 @@ class _Call(Generic[_T]):
         self.is_done = False
 
     def begin(self) -> None:
-        """In the loop, like ``cancel``."""
+        """Start the task. Must run on the event loop."""
         self._task = asyncio.get_running_loop().create_task(self._coroutine)
         self._task.add_done_callback(self._on_done)
 
     def cancel(self) -> None:
-        """Without effect on one that is done."""
-        if self._task is None:  # the thread was struck before it had handed it over
+        """Cancel the task unless it has finished. Must run on the event loop."""
+        if self._task is None:  # The calling thread was interrupted before it scheduled ``begin``.
             self._coroutine.close()
         else:
             self._task.cancel()
 
     def _on_done(self, task: asyncio.Task[_T]) -> None:
         if not task.cancelled():
-            task.exception()  # else asyncio complains of one for which nobody waits any more
+            task.exception()  # Suppress asyncio's "exception was never retrieved" warning.
         self.is_done = True
         self._ended.release()
 
     def wait(self) -> _T:
-        """In the thread."""
+        """Block the calling thread until the task finishes, and return its result."""
         self._ended.acquire()
         assert self._task is not None
         if self._task.cancelled():
@@ -196,62 +201,62 @@ class _Call(Generic[_T]):
 
 
 class _Runner:
-    """An event loop in a thread of its own, and the client that lives there."""
+    """Runs an async client on an asyncio event loop in a background thread."""
 
     client: client_module.Client
 
     def __init__(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
         self._process = os.getpid()
-        self._lock = threading.RLock()  # a signal's handler, or a __del__, may call in the middle of a call
-        self._is_left = False
+        # Reentrant, because a signal handler or __del__ may call the client during a call.
+        self._lock = threading.RLock()
+        self._is_closed = False
         self._loop: asyncio.AbstractEventLoop
         self._leave: asyncio.Event
-        self._begun: Future[None] = Future()
+        self._started: Future[None] = Future()
         self._failure: BaseException | None = None
-        self._thread = threading.Thread(target=self._live, args=(connected,), name="replog client", daemon=True)
+        self._thread = threading.Thread(target=self._thread_main, args=(connected,), name="replog client", daemon=True)
 
-    def _live(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
-        """The thread. Whatever ends it, whoever waits for its beginning or its end hears so."""
+    def _thread_main(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
+        """Run the event loop, and pass any exception to the thread that waits in ``start`` or ``leave``."""
         try:
             with asyncio.Runner() as loop:
                 loop.run(self._run(connected))
         except BaseException as error:
-            if self._begun.done():
+            if self._started.done():
                 self._failure = error
             else:
-                self._begun.set_exception(error)
+                self._started.set_exception(error)
 
     async def _run(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
         self._loop = asyncio.get_running_loop()
         self._leave = asyncio.Event()
         try:
             async with connected as self.client:
-                self._begun.set_result(None)
+                self._started.set_result(None)
                 await self._leave.wait()
         finally:
             calls = asyncio.all_tasks() - {asyncio.current_task()}
-            if calls:  # which have been told to end
+            if calls:  # Closing the client has already failed these calls.
                 await asyncio.wait(calls, timeout=LEAVING_S)
 
     def start(self) -> None:
         self._thread.start()
-        self._begun.result()
+        self._started.result()
 
     def call(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
-        """Run it there and wait for what comes of it.
+        """Run a coroutine on the client's event loop and return its result.
 
-        Raises
-        ------
-        Unavailable: the client was left.
-        RuntimeError: nobody would ever answer here: see ``obstacle``.
+        Raises:
+            Unavailable: The client is closed.
+            RuntimeError: The call would block forever; see ``obstacle``.
         """
         if obstacle := self.obstacle():
             coroutine.close()
             raise RuntimeError(obstacle)
         call = _Call(coroutine)
         try:
-            with self._lock:  # so that nothing is begun behind the last call that is waited for
-                if self._is_left:
+            with self._lock:  # The lock ensures that no call starts after shutdown has begun.
+                if self._is_closed:
                     coroutine.close()
                     raise Unavailable(LEFT)
                 self._loop.call_soon_threadsafe(call.begin)
@@ -259,30 +264,36 @@ class _Runner:
         except BaseException:
             if not call.is_done:
                 try:
-                    self._loop.call_soon_threadsafe(call.cancel)  # Ctrl-C ends the wait, so it ends the call
+                    self._loop.call_soon_threadsafe(call.cancel)  # The wait was interrupted, for example by Ctrl-C.
                 except RuntimeError:  # the loop is closed
                     coroutine.close()
             raise
 
     def obstacle(self) -> str:
-        """What would make a call wait for ever where this is called; empty: nothing."""
+        """Return why a call from the current thread would block forever, or an empty string if it would not."""
         if os.getpid() != self._process:
-            return "this client was made before the process forked, and belongs to the parent: make one in each process"
+            return (
+                "this client was created before the process forked, and belongs to the parent: create one in each "
+                "process"
+            )
         if sys.is_finalizing():
-            return "the program has ended, and this client's thread with it; what is said last belongs before that"
+            return "the interpreter is shutting down and the client's thread has stopped; make this call before exit"
         if threading.get_ident() == self._thread.ident:
-            return "this is the client's own thread, which can't wait for itself; a __del__ may run in any thread"
+            return "a blocking call from the client's own thread would deadlock; a __del__ may run in any thread"
         return ""
 
     def leave(self) -> None:
-        """End every call, and the thread, if there is one: a child has none, and a program that ends has stopped it."""
+        """Close the client and join its thread. Do nothing in a forked child or at interpreter exit, where the thread
+        is gone.
+        """
         if os.getpid() != self._process or sys.is_finalizing():
             return
         with self._lock:
-            self._is_left = True
-        if self._thread.ident is not None and self._begun.exception() is None:
+            self._is_closed = True
+        if self._thread.ident is not None and self._started.exception() is None:
             self._loop.call_soon_threadsafe(self._leave.set)
-            if threading.get_ident() != self._thread.ident:  # where the collector may leave a client that nobody has
+            # The garbage collector may close an unreferenced client from that client's own thread.
+            if threading.get_ident() != self._thread.ident:
                 self._thread.join()
         if self._failure is not None:
             raise self._failure
@@ -292,10 +303,13 @@ class _Runner:
 def connect(
     endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
 ) -> Iterator[Client]:
-    """A client of the cluster behind ``endpoints``; parameters and errors: see ``replog.connect``.
+    """Return a context manager for a blocking client. See ``replog.connect`` for the arguments and other errors.
 
-    Its thread runs asyncio, whatever the program uses elsewhere. Where the process has no thread or no descriptor left
-    for it, that is a ``RuntimeError`` or an ``OSError``.
+    The client's background thread always runs asyncio, whichever event loop the rest of the program uses.
+
+    Raises:
+        RuntimeError: The process cannot start another thread.
+        OSError: The process is out of file descriptors.
     """
     runner = _Runner(client_module.connect(endpoints, name=name, options=options, tls=tls))
     try:

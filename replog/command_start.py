@@ -1,19 +1,16 @@
-"""How a command starts and ends: before it imports anything, and when all is done.
+"""Process setup and teardown for the command-line tools, which runs before their modules are imported.
 
-``python -m`` puts the working directory first, so a ``trio.py`` or ``json.py`` in it would take the place of the
-library; the installed commands and ``python -P`` never look there. What nobody else has is still found.
-
-Python looks for cycles in what has been made again and again, and once more in all of it at the end. Modules are none,
-and what is left goes with the process, so a command is there a sixth sooner without that.
-
-Ctrl-C while modules are loaded, or while the interpreter ends, stops nothing that would have to be told about: it ends
-the process without a word. In between ``cli_kit.run`` hears it, and turns it into a sentence.
-
-The kernel keeps from the first process of a container what a signal does by default: there SIGTERM, which comes once,
-would be lost until somebody hears it.
-
-Where there is no terminal a hangup means "read your files again" and not "end": one that comes before a node hears it
-finds it about to read them anyway.
+- **Import path.** ``python -m`` puts the working directory first on ``sys.path``, where a ``trio.py`` or ``json.py``
+  would shadow the library. It is moved to the end, so modules that exist only there are still found. Installed commands
+  and ``python -P`` never search it.
+- **Garbage collection.** The cyclic collector is disabled during imports and skipped at exit, where it would find
+  nothing worth freeing. This saves about a sixth of a short command's run time.
+- **SIGINT.** During imports and interpreter shutdown, Ctrl-C ends the process silently, because no work is in progress.
+  In between, ``cli_kit.run`` handles it and prints a message.
+- **SIGTERM.** The kernel does not apply default signal actions to PID 1 of a container. A handler is installed there so
+  that an early SIGTERM is not lost.
+- **SIGHUP.** Without a terminal, SIGHUP means "reload your files". It is ignored until the node installs its handler,
+  because a starting node is about to read its files anyway.
 """
 
 from __future__ import annotations
@@ -28,34 +25,35 @@ if TYPE_CHECKING:
 
 
 def run_command(module: str) -> NoReturn:
-    """Import ``module``, call its ``command`` with the words of the command line, and end with the code it returns."""
+    """Import ``module``, call its ``command`` function with the command-line arguments, and exit with the result."""
     look_here_last()
     import gc
     from importlib import import_module
     from signal import SIG_DFL, SIGHUP, SIGINT, SIGTERM, default_int_handler, getsignal, signal
 
-    is_heard = getsignal(SIGINT) is default_int_handler  # not in the background of a shell, which ignores it
-    if is_heard:
+    handles_sigint = (
+        getsignal(SIGINT) is default_int_handler
+    )  # False in a shell's background job, which ignores SIGINT.
+    if handles_sigint:
         signal(SIGINT, SIG_DFL)
     if os.getpid() == 1:
         signal(SIGTERM, end_at_once)
     if getsignal(SIGHUP) is SIG_DFL and not has_terminal():
         signal(SIGHUP, pass_over)
-    gc.disable()  # until all that the command needs is loaded: ``cli_kit.run``
+    gc.disable()  # ``cli_kit.run`` enables it again once the command's modules are loaded.
     code = import_module(module).command(sys.argv[1:])
     gc.freeze()
-    if is_heard:
+    if handles_sigint:
         signal(SIGINT, SIG_DFL)
     sys.exit(code)
 
 
 def pass_over(_number: int, _frame: FrameType | None = None) -> None:
-    """A signal's handler that does nothing; programs that are started from here don't have it, as they would
-    ``SIG_IGN``."""
+    """Ignore a signal. Unlike ``SIG_IGN``, this handler is not inherited by programs that the process executes."""
 
 
 def has_terminal() -> bool:
-    """Whether this process would hear of one that is closed."""
+    """Return whether the process has a controlling terminal."""
     try:
         os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
     except OSError:
@@ -64,7 +62,7 @@ def has_terminal() -> bool:
 
 
 def end_at_once(number: int, _frame: FrameType | None = None) -> NoReturn:
-    """A signal's handler that does what the signal does to any process, also where the kernel would not."""
+    """Terminate the process as the signal's default action would, even as PID 1 of a container."""
     from signal import SIG_DFL, raise_signal, signal
 
     signal(number, SIG_DFL)
@@ -73,12 +71,17 @@ def end_at_once(number: int, _frame: FrameType | None = None) -> NoReturn:
 
 
 def look_here_last() -> None:
-    """To be called before anything else is imported."""
+    """Move the working directory from the front of ``sys.path`` to the end. Call this before other imports."""
     if sys.flags.safe_path:
         return
     try:
         here = os.getcwd()
-    except FileNotFoundError:  # it was deleted; nothing is found there
+    except FileNotFoundError:  # The working directory was deleted, so it cannot shadow a module.
         return
     if sys.path[:1] == [here]:
         sys.path.append(sys.path.pop(0))
+
+
+ignore_signal = pass_over
+exit_on_signal = end_at_once
+move_cwd_to_end_of_path = look_here_last

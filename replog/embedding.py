@@ -1,10 +1,10 @@
-"""A replica inside a trio program: open its directory, run its node, use it like a client.
+"""Run a replica inside a trio program.
 
-``open_replica`` is for programs that use the log, ``run_replica`` for those that only serve it. A submission from
-inside goes the same way as any client's, over loopback to whoever leads, so it is exactly once and survives a change of
-leader; a stale query is answered in place.
+Use ``open_replica`` in a program that also submits commands, and ``run_replica`` in one that only serves the log.
+Commands from the embedding program go to the leader over TCP like those of any client, so they run exactly once and
+survive a leader change. Stale queries are answered in-process.
 
-Never: hide a failure of the replica.
+A failure of the replica always propagates to the program as an exception.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from .wire.status import NodeStatus
 log = Logger(__name__)
 
 ADMIN_TIMEOUT_S: Final = 1.0
-"""A node that takes longer to say how it is, is shown as one that does not answer."""
+"""The status page shows a node as unreachable if its status takes longer than this."""
 
 
 async def run_replica(
@@ -66,43 +66,43 @@ async def run_replica(
     recorder: Recorder | None = None,
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run a replica until it is cancelled; then it hands over leadership, flushes and returns.
+    """Run a replica until it is cancelled. On cancellation it transfers leadership and flushes its state to disk.
 
-    Parameters
-    ----------
-    config: settings; ``format_directory`` or ``replog init`` formatted its ``data_dir``.
-    machine: an instance of the state machine; the same class on every member.
-    recorder: records this life, so that ``replog sim --replay-record`` can live it again.
-    task_status: told when the replica listens.
+    Args:
+        config: The replica's settings. Its ``data_dir`` must be formatted by ``format_directory`` or ``replog init``.
+        machine: An instance of the state machine. All members must use the same class.
+        recorder: Records an execution trace that ``replog sim --replay-record`` can replay.
+        task_status: Used by ``nursery.start``, which returns once the replica is listening.
 
-    Raises
-    ------
-    Refused: the directory is unformatted, or another process uses it.
-    StorageError: the disk failed or is damaged; the node must be started again.
-    StateDiverged: the state machine is not deterministic.
-    MemberRemoved: the others have removed this node, and need it no more.
-    Unavailable: the name of its own address is not known, or can't be looked up at the moment.
-    Lacking: it is short of something at the moment: descriptors, memory, the address that it is to listen on.
-    ConfigError: an address can't be listened on, or would be open to strangers (``insecure``), or nobody says where a
-        member is.
-    TypeError, RuntimeError: ``config`` or ``machine`` is something else, or this is no trio program.
+    Raises:
+        Refused: The data directory is not formatted, or another process is using it.
+        StorageError: The disk failed or its data is corrupt. The node must be restarted.
+        StateDiverged: The state machine is not deterministic.
+        MemberRemoved: This node was removed from the cluster and is no longer needed.
+        Unavailable: The DNS lookup of the node's own address failed.
+        Lacking: File descriptors, memory or the listen address are temporarily unavailable (alias
+            ``ResourceExhausted``).
+        ConfigError: The node cannot listen on its address, would accept unauthenticated remote clients without
+            ``insecure`` being set, or has no address for a member.
+        TypeError: ``config`` or ``machine`` has the wrong type.
+        RuntimeError: The caller is not running under trio.
     """
     check_arguments(config, machine)
     with _opened_node(config, machine, recorder) as node:
         listeners = await _listen(node)
-        door = _Door(listeners)
+        sockets = _ListeningSockets(listeners)
         try:
             async with _admin_listener(node):
                 await node.run(listeners, _Started(node, task_status))
         except BaseExceptionGroup as group:
             raise unwrapped(group) from None
         finally:
-            door.close()
+            sockets.close()
 
 
 @asynccontextmanager
 async def _admin_listener(node: Node) -> AsyncIterator[None]:
-    """Beside the node, if one is wanted; it ends with the node, and what goes wrong in it is no failure of the node."""
+    """Run the admin HTTP listener alongside the node, if configured. Errors in the listener do not stop the node."""
     address = node.config.admin.address
     if address is None:
         yield
@@ -113,8 +113,8 @@ async def _admin_listener(node: Node) -> AsyncIterator[None]:
         node.admin_address = at
 
     trust = node.transport.trust
-    shown = AdminSource(node, partial(_ask_all, trust), partial(_ask_history, trust))
-    routes = Routes(shown, is_local=is_name_of_this_machine(host))
+    source = AdminSource(node, partial(_ask_all, trust), partial(_ask_history, trust))
+    routes = Routes(source, is_local=is_name_of_this_machine(host))
     listener = AdminListener(routes, node.log)
     own(listener)
     async with trio.open_nursery() as nursery:
@@ -124,17 +124,17 @@ async def _admin_listener(node: Node) -> AsyncIterator[None]:
 
 
 async def _ask_all(trust: Trust, addresses: Sequence[str]) -> dict[str, Any]:
-    sight = await look(addresses, timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)
-    nodes = {name: attrs.asdict(status) for name, status in sorted(sight.statuses.items())}
-    return {"report": report_fields(sight.report), "nodes": nodes}
+    observation = await look(addresses, timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)
+    nodes = {name: attrs.asdict(status) for name, status in sorted(observation.statuses.items())}
+    return {"report": report_fields(observation.report), "nodes": nodes}
 
 
 async def _ask_history(trust: Trust, addresses: Sequence[str]) -> dict[str, Any]:
     return {"nodes": await ask_part(addresses, "history", timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)}
 
 
-class _Door:
-    """What the node listens on; no child of this process does."""
+class _ListeningSockets:
+    """The node's listening sockets, which are closed in forked children."""
 
     def __init__(self, listeners: Sequence[trio.SocketListener]) -> None:
         self._listeners = listeners
@@ -150,30 +150,31 @@ class _Door:
 
 
 def check_arguments(config: object, machine: object) -> None:
-    """Say at the door what could only fail late, or fail every command.
+    """Reject arguments that would otherwise cause an obscure failure later, or make every command fail.
 
-    Raises
-    ------
-    TypeError: ``config`` or ``machine`` is something else.
-    RuntimeError: this is no trio program.
+    Raises:
+        TypeError: ``config`` or ``machine`` has the wrong type.
+        RuntimeError: The caller is not running under trio.
     """
     if isinstance(machine, type):
         name = machine.__name__
-        raise TypeError(f"machine is the class {name}; give an instance of it: {name}()")
+        raise TypeError(f"machine must be an instance, not the class {name}; pass {name}()")
     if not isinstance(machine, StateMachine):
-        raise TypeError(f"machine is an instance of a class derived from replog.StateMachine, not {machine!r:.100}")
+        raise TypeError(f"machine must be an instance of a replog.StateMachine subclass, not {machine!r:.100}")
     if not isinstance(config, ReplicaConfig):
-        raise TypeError(f"config is a replog.ReplicaConfig, not {config!r:.100}; replog.load_config(path) reads a file")
+        raise TypeError(
+            f"config must be a replog.ReplicaConfig, not {config!r:.100}; replog.load_config(path) reads a file"
+        )
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError(
-            "a replica lives in a trio program. In an asyncio program run it in a thread of its own, or as a process "
+            "a replica must run under trio. In an asyncio program, run it in its own thread or as a process "
             '(replog serve), and use it with replog.connect: docs/COOKBOOK.md, "A replica beside asyncio".'
         )
 
 
 @attrs.frozen
 class _Started:
-    """Passes the node on when it says that it runs."""
+    """A trio task status that returns the ``Node`` from ``nursery.start`` once the node is running."""
 
     _node: Node
     _task_status: trio.TaskStatus[Node]
@@ -197,7 +198,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         stack.callback(state_store.close)
         recall_genesis(config.data_dir, state_store)
         node = Node(config, machine, log_store, state_store, KnownPeers(config.data_dir), recorder=recorder)
-        stack.callback(node.log_port.close)  # also where it never comes to run
+        stack.callback(node.log_port.close)  # Needed if the node fails before it starts running.
         _check_members(node)
         check_certificate(node.transport.trust.credentials, node.identity, config.data_dir)
         for reason in small_limits(log_store.file_bytes + state_store.file_bytes):
@@ -209,7 +210,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
             raise
         finally:
             if node.is_forked_off:
-                stack.pop_all()  # what is open is the parent's
+                stack.pop_all()  # In a forked child, the open files belong to the parent.
 
 
 def _check_members(node: Node) -> None:
@@ -217,43 +218,45 @@ def _check_members(node: Node) -> None:
     unknown = ", ".join(node_name(member) for member, address in addresses.items() if not address)
     if unknown:
         raise ConfigError(
-            f"members has no address of {unknown}, nor has the log in {config.data_dir}: name every node that the "
-            "directory was formatted for, with the address it has today."
+            f"members has no address of {unknown}, and neither has the log in {config.data_dir}: list every node "
+            "that the directory was formatted for, with its current address."
         )
     if not (node.address or node.driver.replica.membership.was_removed(node.node)):
         raise ConfigError(f"{node_name(node.node)} has no address to listen on: set bind, like 0.0.0.0:7101.")
 
 
 def check_certificate(credentials: Credentials | None, identity: Identity, directory: Path) -> None:
-    """What the others would refuse is said here, where it can be mended. Raises ``ConfigError``."""
+    """Raise ``ConfigError`` if the certificate is for another node or cluster, because the peers would reject it."""
     if credentials is None:
         return
     own = credentials.own
     if why := impostor(own.principal, identity.node):
-        raise ConfigError(f"[tls] {directory} is {node_name(identity.node)}'s, and {why}.")
+        raise ConfigError(f"[tls] {directory} belongs to {node_name(identity.node)}, but {why}.")
     if cluster_bytes(own.cluster) != identity.cluster:
         raise ConfigError(
             f"[tls] the certificate is for cluster {own.cluster}, and {directory} belongs to {identity.cluster.hex()}; "
-            f"make one for that: replog cert ca DIR --cluster {identity.cluster.hex()}"
+            f"create a CA for that cluster: replog cert ca DIR --cluster {identity.cluster.hex()}"
         )
 
 
-_LATER_STEPS = {
-    errno.EADDRINUSE: "end the process that uses it, or set bind to another address",
-    errno.EADDRNOTAVAIL: "no network interface of this machine has it: set bind to one that is here, like 0.0.0.0:7101",
+_TRANSIENT_BIND_ADVICE = {
+    errno.EADDRINUSE: "stop the process that uses it, or set bind to another address",
+    errno.EADDRNOTAVAIL: "no network interface of this machine has it: set bind to a local address, like 0.0.0.0:7101",
 }
-"""It may pass by itself: a connection is over in a moment, a network comes up later than its machine."""
-_LISTENING_STEPS = {
+"""Advice for bind errors that may clear by themselves: a connection closes, or the network comes up after boot."""
+_PERMANENT_BIND_ADVICE = {
     errno.EACCES: "ports below 1024 need a privilege (CAP_NET_BIND_SERVICE): set bind to a higher one",
     errno.EPERM: "a sandbox or a firewall forbids it: allow it, or set bind to another address",
 }
-"""Not for a moment, so another start doesn't mend it."""
+"""Advice for bind errors that a restart does not fix."""
 
 
 async def _listen(of: Node) -> Sequence[trio.SocketListener]:
-    """Nowhere, if nobody says where: it was removed, and hears so from the members that it reaches itself.
+    """Open the node's listeners. A removed node without an address opens none; its outgoing connections tell it of the
+    removal.
 
-    Raises ``ConfigError`` where strangers could connect, too, and nobody said that this is meant.
+    Raises:
+        ConfigError: The listeners would accept unauthenticated remote clients, and ``insecure`` is not set.
     """
     listeners = await _bound(of) if of.address else []
     hosts = sorted({listener.socket.getsockname()[0] for listener in listeners})
@@ -275,27 +278,29 @@ async def _bound(of: Node) -> Sequence[trio.SocketListener]:
     node, address = of.node, of.address
     host, port = split_address(address)
     try:
-        return await trio.open_tcp_listeners(port, host=None if host == "::" else host, backlog=512)  # "::": IPv4, too
+        # "::" means all IPv6 and IPv4 addresses.
+        return await trio.open_tcp_listeners(port, host=None if host == "::" else host, backlog=512)
     except socket.gaierror as error:
-        unknown = Unavailable(f"{node_name(node)} can't listen on {address}: {why_unknown(error)}.")  # or not yet
-        unknown.add_note("start the node again when the name is known, or set bind to another address.")
+        # The DNS record may not exist yet.
+        unknown = Unavailable(f"{node_name(node)} can't listen on {address}: {why_unknown(error)}.")
+        unknown.add_note("restart the node once the host name resolves, or set bind to another address.")
         raise unknown from error
     except OSError as error:
         what = f"{node_name(node)} can't listen on {address}"
-        if step := _LATER_STEPS.get(error.errno or 0, ""):
+        if step := _TRANSIENT_BIND_ADVICE.get(error.errno or 0, ""):
             raise Lacking(f"{what}: {error.strerror}; {step}, then start the node again.") from error
-        may_come = error.errno not in _LISTENING_STEPS and lacking(what, error)
-        if may_come:
-            raise may_come from error
-        step = _LISTENING_STEPS.get(error.errno or 0, "set bind to another address")
+        exhausted = error.errno not in _PERMANENT_BIND_ADVICE and lacking(what, error)
+        if exhausted:
+            raise exhausted from error
+        step = _PERMANENT_BIND_ADVICE.get(error.errno or 0, "set bind to another address")
         raise ConfigError(f"{what}: {error.strerror or error}; {step}.") from error
 
 
 class EmbeddedReplica:
-    """A running replica and a client of its cluster. Made by ``open_replica``.
+    """A running replica together with a client of its cluster. Create it with ``open_replica``.
 
-    For the tasks of the program that it lives in, as long as its block lasts; like ``replog.Client``, it says so to
-    anybody else. Other threads have ``replog.blocking``.
+    Use it only inside the ``async with`` block and from the same trio event loop. Other uses raise the same errors as
+    ``replog.Client``. From other threads, use ``replog.blocking``.
     """
 
     def __init__(self, node: Node, client: Client) -> None:
@@ -303,11 +308,11 @@ class EmbeddedReplica:
         self._client = client
 
     async def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:  # noqa: ASYNC109
-        """See ``Client.submit``."""
+        """Append a command to the log and wait until it has been applied. See ``Client.submit``."""
         return await self._client.submit(payload, timeout=timeout)
 
     async def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:  # noqa: ASYNC109
-        """See ``Client.submit_many``."""
+        """Append several commands in order and wait for all of them. See ``Client.submit_many``."""
         return await self._client.submit_many(payloads, timeout=timeout)
 
     async def query(
@@ -317,7 +322,7 @@ class EmbeddedReplica:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> bytes:
-        """See ``Client.query``; a stale one is answered by this very replica."""
+        """Run a read-only query. This replica answers stale queries in-process. See ``Client.query``."""
         return (await self.read(request, consistency=consistency, timeout=timeout)).reply
 
     async def read(
@@ -327,45 +332,46 @@ class EmbeddedReplica:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> Answer:
-        """See ``Client.read``; a stale one is answered by this very replica.
+        """Run a query and return the reply with the last applied slot. See ``Client.read``.
 
-        Raises
-        ------
-        Unavailable: also where it is a witness and keeps no state to answer from, or is in the middle of a slot for as
-            long as ``timeout``.
+        This replica answers stale queries in-process.
+
+        Raises:
+            Unavailable: Also raised for a stale query if this replica is a witness, which has no state, or is busy
+                applying one slot for the whole ``timeout``.
         """
         if consistency != "stale":
             return await self._client.read(request, consistency=consistency, timeout=timeout)
-        deadline_s = self._client._deadline_s(timeout)  # refuses other threads: a turn there would end the node
+        deadline_s = self._client._deadline_s(timeout)  # This also rejects other threads, which would crash the node.
         await trio.lowlevel.checkpoint()
         if not self._node.driver.jobs.has_state:
-            raise Unavailable(f"{REASON}; a linearizable read asks the others.")
+            raise Unavailable(f"{REASON}; use a linearizable read, which another node answers.")
         while (answered := self._node.answer_stale(payload_checked(request, "request"))) is None:
             if trio.current_time() >= deadline_s:
-                raise Unavailable("this replica is still in the middle of a slot; ask again, or give it more time.")
+                raise Unavailable("this replica is still in the middle of a slot; retry, or use a longer timeout.")
             await trio.lowlevel.checkpoint()
-            self._client._check_usable()  # the replica may have been left meanwhile
+            self._client._check_usable()  # The replica may have been closed meanwhile.
         answer, is_failed = answered
         if is_failed:
             raise query_failed(answer)
         return Answer(answer, self._node.applied_through)
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
-        """See ``Client.follow``."""
+        """Return an endless async iterator over the committed log entries. See ``Client.follow``."""
         return self._client.follow(from_slot, genesis=genesis)
 
     def status(self) -> NodeStatus:
-        """What this replica says of itself, at once."""
+        """Return this replica's status, without a network request."""
         self._client._check_usable()
         return self._node.status()
 
     async def transfer_leadership(self, target: str = "", *, timeout: float = 5.0) -> None:  # noqa: ASYNC109
-        """See ``Client.transfer_leadership``."""
+        """Ask the leader to transfer leadership. See ``Client.transfer_leadership``."""
         await self._client.transfer_leadership(target, timeout=timeout)
 
 
 async def _run_logged(config: ReplicaConfig, machine: StateMachine, *, task_status: trio.TaskStatus[Node]) -> None:
-    """The block may hear of a failure late, where another thread waits in it: the program's log has it at once."""
+    """Run the replica and log a failure immediately. A block that waits for a thread sees the exception late."""
     try:
         await run_replica(config, machine, task_status=task_status)
     except Exception as error:
@@ -378,21 +384,24 @@ async def _run_logged(config: ReplicaConfig, machine: StateMachine, *, task_stat
 async def open_replica(
     config: ReplicaConfig, machine: StateMachine, *, options: ClientOptions | None = None
 ) -> AsyncIterator[EmbeddedReplica]:
-    """A replica that lives as long as the block, in the caller's trio program; a failure of it cancels the block.
+    """Run a replica in the caller's trio program for the duration of an ``async with`` block.
 
-    A child that the program forks off has no part in it: what it asks of the replica fails, and it holds neither the
-    directory nor the port. The child must exec or call ``os._exit`` without returning to the event loop.
-    docs/EMBEDDING.md lists what else the program must observe.
+    If the replica fails, the block is cancelled and the replica's exception is raised.
 
-    Parameters
-    ----------
-    config: settings; ``format_directory`` or ``replog init`` formatted its ``data_dir``.
-    machine: an instance of the state machine; the same class on every member.
-    options: of the client that ``EmbeddedReplica`` submits with; every one has a default.
+    A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
+    or call ``os._exit`` without returning to the event loop. docs/EMBEDDING.md lists the other rules for the embedding
+    program.
 
-    Raises
-    ------
-    What ``run_replica`` raises.
+    Args:
+        config: The replica's settings. Its ``data_dir`` must be formatted by ``format_directory`` or ``replog init``.
+        machine: An instance of the state machine. All members must use the same class.
+        options: Settings of the client that the ``EmbeddedReplica`` submits commands with.
+
+    Yields:
+        The running replica.
+
+    Raises:
+        ReplogError: See ``run_replica``.
     """
     check_arguments(config, machine)
     failure: Exception | None = None

@@ -1,9 +1,12 @@
-"""What can go wrong, named by what the caller may do about it.
+"""The exceptions that replog raises, classified by what the caller can do about them.
 
-Every error says what happened, why, and what to do next. ``exit_code`` is what a command ends with
-(``docs/OPERATING.md`` has the table).
+For a command, the type tells whether it was definitely not applied (``Unavailable``, ``Overloaded``, ``StorageFull``,
+``CommandTooLarge``, ``Refused``) or may have been applied (``OutcomeUnknown``, ``SessionExpired``).
 
-Never: hide a key or a cause.
+Every message states what failed, names the setting or cause, and says what to do next.
+
+``PermissionDenied``, ``ResourceExhausted``, ``DataCorrupted`` and ``DiskRolledBack`` are aliases. Tracebacks, logs and
+JSON output show the classes' own names: ``NotAllowed``, ``Lacking``, ``Damaged`` and ``SetBack``.
 """
 
 from __future__ import annotations
@@ -13,68 +16,84 @@ from typing import Any, Self
 
 
 class ReplogError(Exception):
-    """Base of every error this library raises on purpose."""
+    """Base class of all replog errors."""
 
     exit_code = 1
+    """The exit code of a command-line tool that fails with this error."""
     results: Sequence[Any] = ()
-    """What came of each command of a ``submit_many`` that raised this, in order: its ``Receipt`` if it ran, its
-    ``CommandFailed`` if it failed; of one that is None this error says whether it may have run."""
+    """For an error from ``submit_many``, one item per command: its ``Receipt``, its ``CommandFailed``, or None.
+
+    For the None items, the type of this error tells whether the command may have been applied.
+    """
     may_pass = False
-    """Whether what keeps a replica from starting may be over at its next start, without anybody who mends it here."""
+    """Whether this startup failure may clear by itself, so that restarting the replica can succeed."""
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether this startup failure may clear by itself. An alias of ``may_pass``."""
+        return self.may_pass
+
+    @is_transient.setter
+    def is_transient(self, value: bool) -> None:
+        self.may_pass = value
 
     def passing(self) -> Self:
-        """This error, of something that may pass by itself."""
+        """Mark this error as transient and return it."""
         self.may_pass = True
         return self
 
 
 class ConfigError(ReplogError):
-    """A setting is missing, unknown or impossible; the message names its key and a fix."""
+    """A setting is missing, unknown or invalid. The message names the key and a fix."""
 
     exit_code = 2
 
 
 class Unavailable(ReplogError):
-    """No leader could be reached in time. The command was definitely not done; it may be submitted again."""
+    """No leader, or no suitable node, was reached in time. A command was not applied, and it is safe to retry."""
 
     exit_code = 3
 
 
 class Overloaded(ReplogError):
-    """The cluster refused the command because a queue was full. It was definitely not done; slow down, then retry."""
+    """A queue in the client or the cluster is full (backpressure). The command was not applied; slow down and retry."""
 
     exit_code = 3
 
 
 class CommandTooLarge(ReplogError):
-    """The command is above ``command_bytes_max``. It was definitely not done and never will be."""
+    """The command exceeds ``command_bytes_max``. It was not applied, and a retry will fail too."""
 
     exit_code = 4
 
 
 class StorageFull(ReplogError):
-    """The leader's disk or map is nearly full and takes no new commands. Definitely not done; make room."""
+    """The leader's disk or LMDB map is nearly full. The command was not applied; free some space and retry."""
 
     exit_code = 4
 
 
 class Refused(ReplogError):
-    """A node refused the request for the reason given: wrong cluster, unknown node, other incarnation or format."""
+    """A request was refused, for example because of a wrong cluster, node, incarnation or format. See the message."""
 
     exit_code = 4
 
 
 class NotAllowed(Refused):
-    """This client lacks the role that the request takes; definitely not done. ``[access]`` of the nodes gives roles."""
+    """The client lacks the role that the request requires, so the request was not executed.
+
+    Roles are granted in the ``[access]`` section of the nodes' configuration. Also available as ``PermissionDenied``.
+    """
 
 
 class ClusterReplaced(Refused):
-    """Another cluster has taken the place of the one that this client knew: restored from what that had once, or begun
-    anew; if under the same name, only who follows the log notices. Look at what is there, then make a new client.
+    """The cluster that this client knew was restored from an older state, or replaced by a new cluster.
 
-    Parameters
-    ----------
-    cluster: the id of the one that is there now; empty: the same.
+    Check the state of the new cluster, then create a new client. If the new cluster has the same name, only
+    ``Client.follow`` detects the replacement.
+
+    Attributes:
+        cluster: The id of the new cluster; empty if the id is unchanged.
     """
 
     def __init__(self, message: str, *, cluster: bytes = b"") -> None:
@@ -83,11 +102,10 @@ class ClusterReplaced(Refused):
 
 
 class Compacted(Refused):
-    """The slot asked for is in no log any more: its effects are in the state alone.
+    """The requested slot has been removed from the log by compaction. Its effects remain in the state.
 
-    Parameters
-    ----------
-    first_slot: where the log begins.
+    Attributes:
+        first_slot: The first slot that is still in the log.
     """
 
     def __init__(self, message: str, *, first_slot: int) -> None:
@@ -96,12 +114,11 @@ class Compacted(Refused):
 
 
 class ChangeRefused(Refused):
-    """The leader does not change the members so; the message says why, and what to do first. Definitely not done.
+    """The leader refused a membership change, which was not made. The message gives the reason and what to do first.
 
-    Parameters
-    ----------
-    code: the reason for a program, one of ``replog.paxos.effects.NoChangeCode``, like ``behind``; ``lost`` if another
-        change took the place of this one.
+    Attributes:
+        code: The machine-readable reason: a value of ``replog.paxos.effects.NoChangeCode`` such as ``"behind"``, or
+            ``"lost"`` if a concurrent change was committed instead.
     """
 
     def __init__(self, message: str, *, code: str = "") -> None:
@@ -110,12 +127,13 @@ class ChangeRefused(Refused):
 
 
 class CommandFailed(ReplogError):
-    """The state machine's ``apply`` raised for this command, its writes undone on every replica; or its ``query`` did.
+    """The state machine's ``apply`` or ``query`` raised an exception. A command's writes are rolled back on every
+    replica.
 
-    Parameters
-    ----------
-    slot, offset: when the command ran, as in a ``Receipt``; 0 for a query.
-    text: what was raised, as the replica that answered tells it: ``ValueError: out of range``.
+    Attributes:
+        slot: The slot in which the command ran, as in ``Receipt``; 0 for a query.
+        offset: The command's position in that slot, as in ``Receipt``; 0 for a query.
+        text: The exception's type and message on the answering replica, such as ``ValueError: out of range``.
     """
 
     exit_code = 4
@@ -128,53 +146,60 @@ class CommandFailed(ReplogError):
 
 
 class SessionExpired(ReplogError):
-    """The session is gone, so whether its unanswered commands were done can't be told by the log.
+    """The client's session expired, so its unanswered commands may or may not have been applied.
 
-    Ask the state machine before sending anything again under a new session.
+    Query the state machine before resubmitting them: a new session does not detect duplicates from the old one.
     """
 
     exit_code = 6
 
 
 class OutcomeUnknown(ReplogError):
-    """The deadline passed after the command was sent: it may be done, now or later. Look before retrying."""
+    """The command was sent but not answered. It may be applied, now or later; query the state before resubmitting."""
 
     exit_code = 6
 
     @classmethod
     def of_request(cls, message: str) -> OutcomeUnknown:
-        """Of what is no command but a request to the cluster itself: that may be made again as it was, and says so."""
+        """Create the error for an idempotent administrative request, with a note that retrying is safe."""
         error = cls(message)
-        error.add_note("ask for the same again: what is so already is a success.")
+        error.add_note("it is safe to repeat the request: it also succeeds if it has already taken effect.")
         return error
 
 
 class StorageError(ReplogError):
-    """The disk failed or its contents can't be used; the message names the file and the next step."""
+    """The disk failed or its contents are unusable. The message names the file and the next step."""
 
     exit_code = 5
 
 
 class Lacking(ReplogError):
-    """The process lacks something at the moment: memory, descriptors, a port. Nothing stored is at fault."""
+    """The process is temporarily out of a resource, such as memory, file descriptors or a port. Stored data is intact.
+
+    Also available as ``ResourceExhausted``.
+    """
 
     exit_code = 3
 
 
 class AddressSpaceFull(Lacking):
-    """The process has no room for a larger map of a store. Nothing was written, and the same may be tried again."""
+    """The process has too little address space to grow an LMDB map. Nothing was written; a retry is safe."""
 
 
 class Damaged(StorageError):
-    """A record is there but fails its checksum. Never the same as absent (P10)."""
+    """A stored record is corrupt: it fails its checksum. A corrupt record is never treated as absent (P10).
+
+    Also available as ``DataCorrupted``.
+    """
 
 
 class SetBack(StorageError):
-    """This node has forgotten what others heard it say: its disk was set back, and it must not vote any more (P9).
+    """This node's disk was rolled back: it has lost state that it had reported to its peers, and must stop voting (P9).
 
-    Parameters
-    ----------
-    lack: what it has lost, in a few words.
+    Also available as ``DiskRolledBack``.
+
+    Attributes:
+        lack: A short description of the lost state.
     """
 
     def __init__(self, message: str, *, lack: str = "") -> None:
@@ -189,13 +214,19 @@ class StateDiverged(ReplogError):
 
 
 class MemberRemoved(ReplogError):
-    """This replica's node was removed from its cluster, and is not needed any more."""
+    """This node was removed from the cluster, and the remaining members no longer need it."""
 
     exit_code = 4
 
 
+PermissionDenied = NotAllowed
+ResourceExhausted = Lacking
+DataCorrupted = Damaged
+DiskRolledBack = SetBack
+
+
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exceptions in a group of groups, as nurseries wrap them, in order; or the one that is no group."""
+    """Yield the exceptions inside nested exception groups, in order, or ``error`` itself if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)
@@ -204,20 +235,21 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def error_text(error: BaseException, bytes_max: int = 1000) -> bytes:
-    """Type and text of any exception as UTF-8 of at most ``bytes_max`` bytes; never raises.
+    """Format an exception as ``Type: message`` in at most ``bytes_max`` bytes of UTF-8. Never raises.
 
-    The exception may come from code that is not ours: its text may be of any length, no valid Unicode, or raise.
+    The exception may come from user code, so its message may be huge or invalid Unicode, and its ``__str__`` may raise.
+    The result becomes part of replicated replies and must stay the same across releases.
     """
-    name = _beginning(lambda: type(error).__name__, bytes_max, "an exception")
-    text = _beginning(lambda: str(error), bytes_max, "its text can't be told")
+    name = _truncated(lambda: type(error).__name__, bytes_max, "an exception")
+    text = _truncated(lambda: str(error), bytes_max, "its text can't be told")
     try:
-        told = f"{name}: {text}".encode("utf-8", "backslashreplace")
-        return told[:bytes_max].decode("utf-8", "ignore").encode()
+        encoded = f"{name}: {text}".encode("utf-8", "backslashreplace")
+        return encoded[:bytes_max].decode("utf-8", "ignore").encode()
     except MemoryError:
         return b"MemoryError"
 
 
-def _beginning(make: Callable[[], str], length_max: int, otherwise: str) -> str:
+def _truncated(make: Callable[[], str], length_max: int, otherwise: str) -> str:
     try:
         return str.__getitem__(make(), slice(length_max))
     except BaseException:

@@ -1,4 +1,4 @@
-"""Ports for processes on loopback that nobody else uses at the moment."""
+"""Find and reserve free TCP ports on 127.0.0.1, for local clusters and tests."""
 
 from __future__ import annotations
 
@@ -10,19 +10,22 @@ from typing import Final
 from weakref import WeakSet
 
 _PORTS: Final = range(10_000, 32_000)
-"""Below those that the kernel gives to outgoing connections, which would take one between the look and the use."""
-_held: Final = WeakSet[socket.socket]()
+"""Below the kernel's ephemeral port range, so that an outgoing connection cannot take a port before it is used."""
+_reserved: Final = WeakSet[socket.socket]()
 
 
 def free_ports(count: int) -> list[int]:
-    """Different ports of 127.0.0.1 that nobody listens on.
+    """Return ``count`` distinct ports that are currently free on 127.0.0.1. The ports are not reserved.
 
-    Raises ``OSError`` if there are not so many, ``ValueError`` if ``count`` is no number of ports.
+    Raises:
+        OSError: Fewer than ``count`` ports are free.
+        ValueError: ``count`` is not a non-negative integer.
     """
     if type(count) is not int or count < 0:
-        raise ValueError(f"count = {count!r:.100} is no number of ports")
+        raise ValueError(f"count must be a non-negative integer, not {count!r:.100}")
     found: list[int] = []
-    for port in random.Random().sample(_PORTS, len(_PORTS)):  # the program's own may be seeded, in others alike
+    # Use a fresh generator: several processes may have given the global one the same seed.
+    for port in random.Random().sample(_PORTS, len(_PORTS)):
         if len(found) == count:
             break
         if is_free(port):
@@ -33,22 +36,29 @@ def free_ports(count: int) -> list[int]:
 
 
 def held(port: int) -> ExitStack:
-    """Keeps a port of 127.0.0.1 from everybody else, until it is closed; a server can listen there.
+    """Reserve a port on 127.0.0.1 until the returned stack is closed. Also available as ``reserve_port``.
 
-    Raises ``OSError`` if somebody listens there already, or holds it.
+    ``free_ports`` skips a reserved port, but a server that sets ``SO_REUSEADDR`` can listen on it.
+
+    Raises:
+        OSError: The port is already in use or reserved.
     """
     with ExitStack() as sockets:
         name = sockets.enter_context(socket.socket(socket.AF_UNIX))
         bound = sockets.enter_context(socket.socket())
-        _held.update((name, bound))
-        name.bind(f"\0replog port {port}")  # one at a time has that; any number may be bound as the other is
+        _reserved.update((name, bound))
+        # This abstract socket is the lock, because SO_REUSEADDR lets many sockets bind the TCP port.
+        name.bind(f"\0replog port {port}")
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind(("127.0.0.1", port))
         return sockets.pop_all()
 
 
+reserve_port = held
+
+
 def is_free(port: int) -> bool:
-    """Whether nobody listens on this port of 127.0.0.1, or holds it."""
+    """Return whether a port on 127.0.0.1 is neither in use nor reserved."""
     with socket.socket() as sock:
         try:
             sock.bind(("127.0.0.1", port))
@@ -57,10 +67,10 @@ def is_free(port: int) -> bool:
     return True
 
 
-def _let_go() -> None:
-    """In a child that is forked off: it may outlive whoever holds them."""
-    for sock in tuple(_held):
+def _close_reservations() -> None:
+    """Close the inherited reservations in a forked child, which may outlive the process that made them."""
+    for sock in tuple(_reserved):
         sock.close()
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_close_reservations)

@@ -1,6 +1,7 @@
-"""The state machine's side: what a user writes, and the Applier that runs it in order, exactly once.
+"""The interface that an application implements: a deterministic ``StateMachine`` over an ordered key-value ``State``.
 
-Never: know the log.
+``replog.apply`` runs the committed commands on it, in log order and exactly once. This module must not depend on how
+the log is stored or replicated.
 """
 
 from __future__ import annotations
@@ -15,25 +16,26 @@ import msgspec
 from .paxos.ballot import Slot
 
 KEY_BYTES_MAX = 500
-"""A key has 1 to this many bytes."""
+"""The maximum length of a key. Keys must not be empty."""
 VALUE_BYTES_MAX = 16 * 2**20
-"""A value has at most this many bytes."""
+"""The maximum length of a value."""
 WRITES_MAX = 65_536
-"""Keys that one command puts or deletes."""
+"""The maximum number of keys that one command may put or delete."""
 WRITES_BYTES_MAX = 64 * 2**20
-"""All values above 1 KiB that one command puts, together."""
+"""The maximum total size of the values that one command may put. Values of up to 1 KiB are not counted."""
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):
-    """One command as ``apply`` sees it.
+    """A committed command, as passed to ``StateMachine.apply``.
 
-    Parameters
-    ----------
-    payload: what the client submitted.
-    slot, offset: its place in the log.
-    session: whose it is.
-    time_ms: log time, milliseconds since the Unix epoch; the only clock a state machine has. It never goes back, and
-        follows a quorum's clocks; where it got ahead of them it goes a tenth slower until they arrive.
+    Attributes:
+        payload: The bytes that the client submitted.
+        slot: The log slot (Raft: log index) that contains the command.
+        offset: The command's position within the slot.
+        session: The id of the client session that submitted the command.
+        time_ms: Log time in milliseconds since the Unix epoch. It is the same on every replica, and is the only clock
+            that a state machine may use. It follows the clocks of a quorum and never decreases. If it gets ahead of
+            those clocks, it runs 10% slower until they catch up.
     """
 
     payload: bytes
@@ -48,9 +50,10 @@ class Command(msgspec.Struct, frozen=True, gc=False):
 
 
 class StateView(Protocol):
-    """Reading an ordered map of bytes. Keys are 1 to 500 bytes, and bytes exactly: no str, bytearray or memoryview.
+    """Read-only access to the replicated state, an ordered map from bytes to bytes.
 
-    Each call raises ``TypeError`` or ``ValueError`` for what is no key, the same over every store.
+    Keys must be ``bytes`` (not ``str``, ``bytearray`` or ``memoryview``) of length 1 to 500. Every method raises
+    ``TypeError`` or ``ValueError`` for an invalid key, whichever storage backend is in use.
     """
 
     @overload
@@ -60,12 +63,11 @@ class StateView(Protocol):
     def get(self, key: bytes, default: bytes) -> bytes: ...
 
     def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
-        """The value of a key.
+        """Return the value of ``key``, or ``default`` if the key does not exist.
 
-        Parameters
-        ----------
-        key: exactly ``bytes``, 1 to 500 of them.
-        default: what is returned where there is none.
+        Args:
+            key: 1 to 500 bytes.
+            default: The value to return for a missing key.
         """
         ...
 
@@ -77,91 +79,93 @@ class StateView(Protocol):
         stop: bytes | None = None,
         is_reverse: bool = False,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs of key and value in key order, as they are at the call.
+        """Iterate over ``(key, value)`` pairs in key order.
 
-        What its command writes after the call is not in it, and it ends with its command.
+        The iterator sees the state at the time of the call, without later writes of the same command. It is valid only
+        until the current command ends.
 
-        Parameters
-        ----------
-        prefix: only keys that begin so.
-        start, stop: only keys with ``start <= key < stop``.
-        is_reverse: from the last to the first.
+        Args:
+            prefix: Return only keys with this prefix.
+            start: Inclusive lower bound of the keys.
+            stop: Exclusive upper bound of the keys.
+            is_reverse: Iterate in descending key order.
         """
 
 
 class State(StateView, Protocol):
-    """The map a state machine keeps everything in. What it keeps elsewhere is lost and diverges.
+    """Read and write access to the replicated state.
 
-    It works inside the ``apply`` that it was given to: kept for later it raises ``RuntimeError``.
+    A state machine must keep all of its data here. Data kept elsewhere is lost on restart and makes replicas diverge.
+    The object is valid only during the ``apply`` call that received it; later use raises ``RuntimeError``.
     """
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Write a value; one command writes at most 65,536 keys and 64 MiB.
+        """Set the value of ``key``. One command may write at most 65,536 keys and 64 MiB.
 
-        Parameters
-        ----------
-        key: exactly ``bytes``, 1 to 500 of them.
-        value: exactly ``bytes``, at most 16 MiB.
+        Args:
+            key: 1 to 500 bytes.
+            value: At most 16 MiB.
 
-        Raises
-        ------
-        TypeError: ``key`` or ``value`` is not exactly ``bytes``.
-        ValueError: one of them, or all that the command writes, is too much.
+        Raises:
+            TypeError: The type of ``key`` or ``value`` is not exactly ``bytes``.
+            ValueError: The key, the value or the command's total writes are outside these limits.
         """
 
     def delete(self, key: bytes) -> None:
-        """Remove a key, whether it is there or not.
+        """Remove ``key``. Deleting a missing key is not an error.
 
-        Parameters
-        ----------
-        key: exactly ``bytes``, 1 to 500 of them.
+        Args:
+            key: 1 to 500 bytes.
 
-        Raises
-        ------
-        What ``put`` raises for a key.
+        Raises:
+            TypeError: The type of ``key`` is not exactly ``bytes``.
+            ValueError: The key's length is invalid, or the command has written too many keys.
         """
 
 
 class StateMachine(abc.ABC):
-    """Deterministic: the same commands in the same order give the same writes and the same replies."""
+    """Base class of an application's replicated state machine.
+
+    It must be deterministic: the same commands in the same order must produce the same writes and replies on every
+    replica.
+    """
 
     def __init_subclass__(cls, **arguments: object) -> None:
-        """Refuse what a call would only begin: each command of such a machine would fail."""
+        """Reject an ``apply`` or ``query`` that is a coroutine or generator function, because every call would fail."""
         super().__init_subclass__(**arguments)
         for name in ("apply", "query"):
             method = vars(cls).get(name)
             if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
-                raise TypeError(f"{cls.__name__}.{name} returns its answer when it is called: no async def, no yield")
+                raise TypeError(f"{cls.__name__}.{name} must be a plain function: no async def, no yield")
 
     @abc.abstractmethod
     def apply(self, state: State, command: Command) -> bytes:
-        """Run one command; returns its reply, of at most 8 MiB.
+        """Execute one command and return its reply, of at most 8 MiB.
 
-        An exception, whichever it is, is a reply too: the command failed, on every replica, with its writes undone.
-        What it answers may depend on ``state`` and ``command`` alone (``docs/PROTOCOL.md``, "What a state machine may
-        depend on").
+        The writes and the reply must depend only on ``state`` and ``command`` (``docs/PROTOCOL.md``, "What a state
+        machine may depend on"). If the method raises any exception, the command fails on every replica, its writes are
+        rolled back, and the client gets ``CommandFailed``.
 
-        Parameters
-        ----------
-        state: what this and all earlier commands wrote.
-        command: the payload, its place in the log and its time.
+        Args:
+            state: The replicated state, including the writes of all earlier commands.
+            command: The payload, with its log position and log time.
         """
 
     @abc.abstractmethod
     def query(self, view: StateView, request: bytes) -> bytes:
-        """Answer a read; at most 32 MiB. An exception goes back to the one who asked.
+        """Answer a read-only query with a reply of at most 32 MiB. If this raises, the client gets ``CommandFailed``.
 
-        Parameters
-        ----------
-        view: the state; it can't be written, and works until this returns.
-        request: what the client asks, opaque to everything else.
+        Args:
+            view: The read-only state, valid until this method returns.
+            request: The bytes that the client sent.
         """
 
     def violations(self, view: StateView) -> Iterable[str]:
-        """Sentences about what must never be and is; asked by the simulator and by audits. None by default.
+        """Check the application's invariants and return a message for each violation. The default checks nothing.
 
-        Parameters
-        ----------
-        view: the state, between two commands.
+        The simulator and audits call this method.
+
+        Args:
+            view: The read-only state between two commands.
         """
         return ()

@@ -1,4 +1,4 @@
-"""Commands of one caller, and what came of each."""
+"""One ``submit`` or ``submit_many`` call, and the receipts of its commands."""
 
 from __future__ import annotations
 
@@ -11,18 +11,16 @@ from replog.wire.client_messages import SlotTiming
 
 
 class Timing(NamedTuple):
-    """Where the time of a command went at the leader, in seconds.
+    """The latency of a command at the leader, by stage, in seconds. All commands of a slot share these values.
 
-    What the caller waited for beyond that is the network's, the client's, or the leader's event loop's. All commands of
-    a slot share it.
+    Any further latency that the caller saw was spent in the network, the client or the leader's event loop.
 
-    Parameters
-    ----------
-    queue_s: from its arrival until it was proposed; of the slot's first command, so at least its own.
-    log_write_s: from there until it was durable in the leader's own log.
-    quorum_s: from there until a quorum had it.
-    apply_s: from there until the state machine had run the slot.
-    decisive: the node whose vote was missing last, ``n2``.
+    Attributes:
+        queue_s: From the arrival of the slot's first command until the slot was proposed. Later commands waited less.
+        log_write_s: From the proposal until the slot was durable in the leader's log.
+        quorum_s: From then until a quorum had accepted the slot.
+        apply_s: From then until the state machine had applied the slot.
+        decisive: The node whose vote completed the quorum, such as ``"n2"``.
     """
 
     queue_s: float
@@ -33,32 +31,33 @@ class Timing(NamedTuple):
 
     @property
     def total_s(self) -> float:
-        """All of it."""
+        """The sum of the four stages, in seconds."""
         return self.queue_s + self.log_write_s + self.quorum_s + self.apply_s
 
 
-def timing_of(told: SlotTiming) -> Timing:
-    """As a caller reads it."""
+def timing_of(message: SlotTiming) -> Timing:
+    """Convert a wire ``SlotTiming`` in microseconds to a ``Timing`` in seconds."""
     return Timing(
-        told.queue_us / 1e6,
-        told.log_write_us / 1e6,
-        told.quorum_us / 1e6,
-        told.apply_us / 1e6,
-        node_name(told.decisive),
+        message.queue_us / 1e6,
+        message.log_write_us / 1e6,
+        message.quorum_us / 1e6,
+        message.apply_us / 1e6,
+        node_name(message.decisive),
     )
 
 
 class Receipt(NamedTuple):
-    """What came of a command.
+    """The result of a successfully applied command.
 
-    Parameters
-    ----------
-    reply: what the state machine's ``apply`` returned.
-    slot, offset: when it ran: in which slot, and which of those that ran there it was. What is opened counts too and
-        repeats don't, so ``offset`` is no index of ``DecodedEntry.commands``.
-    timing: where its time went, with ``ClientOptions(timing=True)``; None where the leader
-        changed meanwhile, or the answer came only when it was asked for again.
-    session, sequence: what the log calls the command: those of its ``LoggedCommand``.
+    Attributes:
+        reply: The value that the state machine's ``apply`` returned.
+        slot: The log slot in which the command ran.
+        offset: The position in the slot's execution order. It counts session openings and skips duplicates, so it is
+            not an index into ``DecodedEntry.commands``.
+        timing: The latency breakdown, if ``ClientOptions.timing`` is set. None if the leader changed meanwhile, or if
+            the reply came only after a retry.
+        session: The id of the client session, as in ``LoggedCommand``.
+        sequence: The command's sequence number in that session, as in ``LoggedCommand``.
     """
 
     reply: bytes
@@ -70,12 +69,11 @@ class Receipt(NamedTuple):
 
 
 class Call:
-    """Commands of one caller, who waits until something has come of all of them.
+    """The commands of one ``submit`` or ``submit_many`` call. The caller waits until all of them have a result.
 
-    Parameters
-    ----------
-    payloads: the commands, in order.
-    deadline_s: when the caller gives up, on the clock of whoever drives the session.
+    Args:
+        payloads: The commands, in order.
+        deadline_s: When the call times out, on the I/O loop's clock.
     """
 
     __slots__ = ("deadline_s", "error", "first_sequence", "is_abandoned", "is_queued", "left", "payloads", "results")
@@ -85,40 +83,41 @@ class Call:
         self.deadline_s = deadline_s
         self.first_sequence = 0
         self.results: list[Receipt | CommandFailed | None] = [None] * len(payloads)
-        """What came of each command; None while that is not known."""
+        """The result of each command; None until its reply arrives."""
         self.left = len(payloads)
         self.error: ReplogError | None = None
-        """Why the call ended without all of its receipts: the first failure, or why some of them can't be had."""
+        """The error to raise: the first command failure, or the reason why some replies are missing."""
         self.is_abandoned = False
-        """The caller has gone; what was sent of it is still brought to its end, since numbers have no gaps."""
+        """Whether the caller was cancelled. Sent commands are still resent, because sequence numbers must have no gaps.
+        """
 
         self.is_queued = False
-        """Whether it waits for numbers, and takes up room there."""
+        """Whether the call is in the backlog and counts towards ``waiting_commands_max``."""
 
     def abandon(self) -> None:
         self.is_abandoned = True
 
     @property
     def is_waited_for(self) -> bool:
-        """Whether the caller still wants to know what comes of it."""
+        """Whether the caller is still waiting for a result."""
         return self.left > 0 and not self.is_abandoned
 
     @property
     def is_sent(self) -> bool:
-        """Whether any of it may have reached a leader."""
+        """Whether any of the commands may have reached a leader."""
         return self.first_sequence > 0
 
     def end(self, error: ReplogError) -> bool:
-        """Nobody works for it any more; returns whether somebody waits to hear so."""
+        """Fail the call with ``error``. Return whether a caller was waiting and must be woken."""
         if not self.is_waited_for:
             return False
         self.error, self.left = error, 0
         return True
 
     def fail(self, index: int, reply: bytes, slot: int, offset: int) -> None:
-        """The state machine raised for one of the commands; the others go on."""
+        """Record that the state machine raised an exception for command ``index``. Other commands still run."""
         text, count = reply.decode(errors="replace"), len(self.payloads)
         which = f"command {index + 1} of {count}" if count > 1 else "the command"
-        told = f"{which} failed in the state machine, its writes undone (slot {slot}): {text}"
-        error = self.results[index] = CommandFailed(told, slot=slot, offset=offset, text=text)
+        message = f"{which} failed in the state machine, its writes undone (slot {slot}): {text}"
+        error = self.results[index] = CommandFailed(message, slot=slot, offset=offset, text=text)
         self.error = self.error or error

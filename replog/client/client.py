@@ -1,8 +1,10 @@
-"""A client of the log, for trio and asyncio programs: many callers, one session, one connection.
+"""``Client``, the async client for trio and asyncio. All callers share one session and one connection.
 
-It finds the leader from any endpoint and follows it when it changes. What is sent again after a failure goes under its
-old numbers (``session``), so it runs once. Every call has a deadline, and its error says what the caller may do
-(``errors``). Here are the methods and what they check at the door; the work is done by ``traffic``.
+The client finds the leader from any endpoint and follows it when leadership changes. It resends a command under its
+original sequence number, so the command runs exactly once (``core.session``). Every call has a deadline, and the
+exception type tells the caller whether a retry is safe (``replog.errors``).
+
+This module holds the public methods and validates their arguments. ``io_loop`` does the network I/O.
 """
 
 from __future__ import annotations
@@ -10,17 +12,27 @@ from __future__ import annotations
 import os
 import random as random_module
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Literal, TypeVar
 
 import anyio
+import attrs
 
-from replog.errors import ClusterReplaced, Refused, Unavailable, leaves
+from replog.errors import ChangeRefused, ClusterReplaced, OutcomeUnknown, Refused, Unavailable, leaves
 from replog.net.dial import Dial, dial
 from replog.net.tls.credentials import TlsChoice, credentials_of
-from replog.wire.client_messages import ChangeMembersAnswer, Status, TransferAnswer, TransferRequest
-from replog.wire.status import NodeStatus
+from replog.paxos.effects import NoChangeCode as Code
+from replog.wire.client_messages import (
+    ChangeMembersAnswer,
+    ChangeMembersRequest,
+    Status,
+    StatusRequest,
+    TransferAnswer,
+    TransferRequest,
+)
+from replog.wire.codec import FrameError
+from replog.wire.status import NodeStatus, decode_status
 
 from .arguments import (
     count_checked,
@@ -41,7 +53,7 @@ from .core.retry import Backoff
 from .dialer import Dialer
 from .follow import FollowedLog, Follower
 from .io_loop import IoLoop
-from .members import MemberCalls
+from .members import Members, Wanted, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
 from .waiters import Loop, ParkedCall, current_loop
 
@@ -49,25 +61,32 @@ Consistency = Literal["linearizable", "stale"]
 
 _Reply = TypeVar("_Reply", Status, TransferAnswer, ChangeMembersAnswer)
 
+_PROBE_TIMEOUT_S = 0.5
+"""Initial time to wait for a leader during a resubmission, before checking the log for the change again."""
+_ACCEPTED = ("", Code.NOTHING_TO_DO.value)
 
-class Client(MemberCalls):
-    """See ``connect``, which makes it. All methods may be called by any number of tasks at once, of the event loop that
-    it was made in.
 
-    Raised by every method:
+class Client:
+    """An async client of a replog cluster. Create it with ``connect``.
 
-    RuntimeError: the call comes from another event loop, thread or process than the client's, which can't serve it.
-    TypeError, ValueError: an argument can't be meant.
-    Unavailable: the client was left.
-    ClusterReplaced: the cluster was restored from an older state of its own, or another one answers at all of its
-        addresses; make a new client.
+    Any number of tasks may call its methods concurrently, but only from the event loop that created it. Every method
+    can raise the exceptions below, in addition to those that it documents.
+
+    Raises:
+        RuntimeError: The call comes from another event loop, thread or process.
+        TypeError: An argument has the wrong type.
+        ValueError: An argument has an invalid value.
+        Unavailable: The client is closed.
+        NotAllowed: The client lacks the role that the request requires (alias ``PermissionDenied``).
+        ClusterReplaced: The cluster was restored from an older state, or a different cluster answers at all of its
+            addresses. Create a new client.
     """
 
     def __init__(
         self, endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
     ) -> None:
         if not isinstance(options, ClientOptions | None):
-            raise TypeError(f"options is a replog.ClientOptions, not {type(options).__name__}")
+            raise TypeError(f"options must be a replog.ClientOptions, not {type(options).__name__}")
         self._options = options or ClientOptions()
         self._random = random_module.Random()
         self._endpoints = Endpoints(endpoints, self._options, self._random)
@@ -78,32 +97,37 @@ class Client(MemberCalls):
         )
         self._followers: weakref.WeakSet[Follower] = weakref.WeakSet()
         self._refusal: Exception | None = RuntimeError(
-            "this client does not run: write `async with replog.connect(...) as client`"
+            "this client is not running: use `async with replog.connect(...) as client`"
         )
-        """Why nothing can be asked of it; None while it runs."""
+        """The error that every call raises; None while the client is running."""
         self._failure: BaseException | None = None
-        """What went wrong inside, which is a mistake of ours."""
+        """An unexpected exception from the client's background task, which indicates a bug in replog."""
         self._traffic: IoLoop
         self._loop: Loop
 
-    # --- what callers do ---
+    # --- public methods ---
 
-    async def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:  # noqa: ASYNC109 - one scope a call would cost more than the command
-        """Order one command and wait until the state machine has run it, exactly once.
+    async def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:  # noqa: ASYNC109 - a cancel scope per call is too slow
+        """Append a command to the log and wait until the state machine has applied it.
 
-        Parameters
-        ----------
-        payload: opaque to everything but the state machine; at most ``command_bytes_max`` bytes.
-        timeout: seconds, infinity for ever; ``options.timeout_s`` if left out.
+        The client retries across connection failures and leader changes, and the command runs at most once. Calling
+        ``submit`` again with the same payload submits a new command.
 
-        Raises
-        ------
-        Unavailable, Overloaded, StorageFull: definitely not done.
-        NotAllowed: this client lacks the role for it; as every method.
-        CommandTooLarge: definitely not done, and never will be.
-        OutcomeUnknown: maybe done, now or later.
-        SessionExpired: maybe done; the log has forgotten this client's session.
-        CommandFailed: the state machine raised; its writes were undone.
+        Args:
+            payload: The command, which only the state machine interprets. At most ``command_bytes_max`` bytes.
+            timeout: Seconds to wait; ``math.inf`` waits forever. Defaults to ``options.timeout_s``.
+
+        Returns:
+            The state machine's reply and the command's position in the log.
+
+        Raises:
+            Unavailable: No leader was reached in time. The command was not applied.
+            Overloaded: A queue is full. The command was not applied.
+            StorageFull: The leader is out of space. The command was not applied.
+            CommandTooLarge: The command exceeds the size limit. It was not applied, and a retry will fail too.
+            OutcomeUnknown: The command was sent but not answered. It may be applied, now or later.
+            SessionExpired: The client's session expired. The command may have been applied.
+            CommandFailed: The state machine raised an exception. The command's writes were rolled back.
         """
         command = payload if type(payload) is bytes else payload_checked(payload, "payload")
         call = self._begin((command,), len(command), timeout)
@@ -119,22 +143,26 @@ class Client(MemberCalls):
         return receipt
 
     async def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:  # noqa: ASYNC109
-        """Order commands one after the other, and wait for all of them. Other callers' may stand between them.
+        """Append several commands in order and wait until all of them have been applied.
 
-        Each is a command of its own: where one fails, the others run all the same. Then the first failure is raised,
-        and its ``results`` has what came of every command, in order: its ``Receipt``, its ``CommandFailed``, or None.
+        The batch is not atomic. Commands of other callers may be interleaved, and if one command fails, the others
+        still run. The first failure is then raised. Its ``results`` attribute holds one item per command: a
+        ``Receipt``, a ``CommandFailed``, or None if there was no reply.
 
-        Parameters
-        ----------
-        payloads: one a command, together at most ``options.call_bytes_max`` bytes; none sends nothing.
-        timeout: seconds, for all of them together; ``options.timeout_s`` if left out.
+        Args:
+            payloads: One payload per command, at most ``options.call_bytes_max`` bytes in total. An empty sequence
+                sends nothing.
+            timeout: Seconds to wait for the whole batch. Defaults to ``options.timeout_s``.
 
-        Raises
-        ------
-        What ``submit`` raises.
-        CommandFailed: all have run or failed.
-        OutcomeUnknown, SessionExpired: those without a result may be done; with any other error they are not.
-        CommandTooLarge: one of them is, or all of them together are; none is done.
+        Returns:
+            One receipt per command, in the order of ``payloads``.
+
+        Raises:
+            CommandFailed: At least one command failed, and all the others were applied.
+            OutcomeUnknown: The commands without a result may be applied, now or later.
+            SessionExpired: The commands without a result may have been applied.
+            CommandTooLarge: One command or the whole batch exceeds its size limit. No command was applied.
+            ReplogError: See ``Client.submit`` for the other errors. The commands without a result were not applied.
         """
         commands = payloads_checked(payloads)
         if not commands:
@@ -158,20 +186,18 @@ class Client(MemberCalls):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> bytes:
-        """Ask the state machine.
+        """Run a read-only query on the state machine and return its reply.
 
-        Parameters
-        ----------
-        request: opaque to everything but the state machine.
-        consistency: ``linearizable`` sees everything that was acknowledged to anybody before the call; ``stale`` is
-            answered at once by whatever node is connected, from what it has applied.
-        timeout: seconds, infinity for ever; ``options.timeout_s`` if left out.
+        Args:
+            request: The query, which only the state machine interprets. At most ``command_bytes_max`` bytes.
+            consistency: A ``"linearizable"`` query sees every write that was acknowledged to any client before the
+                call. A ``"stale"`` query is answered immediately from the local state of the connected node.
+            timeout: Seconds to wait; ``math.inf`` waits forever. Defaults to ``options.timeout_s``.
 
-        Raises
-        ------
-        Unavailable: no node could answer in time.
-        CommandFailed: the state machine's ``query`` raised.
-        CommandTooLarge: the request is larger than a command may be.
+        Raises:
+            Unavailable: No node answered in time.
+            CommandFailed: The state machine's ``query`` method raised an exception.
+            CommandTooLarge: The request exceeds the size limit.
         """
         return (await self.read(request, consistency=consistency, timeout=timeout)).reply
 
@@ -182,19 +208,19 @@ class Client(MemberCalls):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> Answer:
-        """Like ``query``, and says which slot the answering node had applied through.
+        """Run a query like ``query``, and also return the last slot that the answering node had applied.
 
-        Parameters
-        ----------
-        request, consistency, timeout: as for ``query``.
+        Args:
+            request: The query, which only the state machine interprets.
+            consistency: ``"linearizable"`` or ``"stale"``, as for ``query``.
+            timeout: Seconds to wait. Defaults to ``options.timeout_s``.
 
-        Raises
-        ------
-        What ``query`` raises.
-        ValueError: ``consistency`` is neither of the two.
+        Raises:
+            ValueError: ``consistency`` has another value.
+            ReplogError: See ``Client.query``.
         """
         if consistency not in ("linearizable", "stale"):
-            raise ValueError(f"consistency is 'linearizable' or 'stale', not {consistency!r}")
+            raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r}")
         deadline_s = self._deadline_s(timeout)
         asked = payload_checked(request, "request")
         size_checked(asked, "a query", self._traffic.session.command_bytes_max)
@@ -206,21 +232,20 @@ class Client(MemberCalls):
         return read.answer
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
-        """The log itself, slot by slot, for ever; over a connection of its own, made again when it is lost.
+        """Return an endless async iterator over the committed log entries, in slot order.
 
-        ``replog.decode_entry`` says what an entry holds. Who stops reading closes it (``contextlib.aclosing``), or trio
-        gives a ``ResourceWarning``. A step shorter than it takes to connect and to be answered never has an entry.
+        The iterator uses its own connection and reconnects automatically. Decode entries with ``replog.decode_entry``.
+        Close the iterator when done (``contextlib.aclosing``), or trio emits a ``ResourceWarning``. If you put a
+        timeout around each step, allow enough time to connect and get a reply; otherwise no entry ever arrives.
 
-        Parameters
-        ----------
-        from_slot: where to begin; slots count from 1.
-        genesis: of the log that was read up to there (``FollowedLog.genesis``): no other one is read on.
+        Args:
+            from_slot: The first slot to read. Slots are numbered from 1.
+            genesis: To resume reading, the saved ``FollowedLog.genesis``. The iterator then rejects any other log.
 
-        Raises
-        ------
-        ClusterReplaced: the log there is another one.
-        Compacted: ``from_slot``, or a slot on the way, is compacted away everywhere it was asked for.
-        Unavailable: no node could be reached for ``options.timeout_s`` seconds, or the client was left.
+        Raises:
+            ClusterReplaced: The cluster now has a different log.
+            Compacted: The next slot has been compacted on every node that answered.
+            Unavailable: No node was reachable for ``options.timeout_s`` seconds, or the client is closed.
         """
         first = count_checked(from_slot, "from_slot", "slots")
         self._check_usable()
@@ -229,34 +254,30 @@ class Client(MemberCalls):
         return FollowedLog(follower, self._traffic.cluster)
 
     async def status(self, *, timeout: float = 2.0) -> NodeStatus:  # noqa: ASYNC109
-        """What the connected node says of itself.
+        """Return the status of the connected node.
 
-        Parameters
-        ----------
-        timeout: seconds.
+        Args:
+            timeout: Seconds to wait.
 
-        Raises
-        ------
-        Unavailable: no node answered in time, or what it said can't be read.
+        Raises:
+            Unavailable: No node answered in time, or the reply could not be decoded.
         """
         return await self._report(self._deadline_s(timeout))
 
     async def transfer_leadership(self, target: str = "", *, timeout: float = 5.0) -> None:  # noqa: ASYNC109
-        """Ask the leader to hand over, and wait until it does.
+        """Ask the leader to transfer leadership, and wait until it has started the transfer.
 
-        The target leads a moment later. If it leads already, that is a success.
+        The target becomes leader shortly afterwards. The call also succeeds if the target is already the leader.
 
-        Parameters
-        ----------
-        target: a node's name, ``n2``; empty: whoever is most up to date.
-        timeout: seconds, for there to be a leader and for it to reach the target.
+        Args:
+            target: A node name such as ``"n2"``. If empty, the leader picks the most up-to-date voter.
+            timeout: Seconds to wait for a leader, and for the leader to reach the target.
 
-        Raises
-        ------
-        Refused: the leader says no, and why.
-        OutcomeUnknown: a leader was asked and did not answer in time; it may hand over yet.
-        Unavailable: no leader could be asked in time.
-        ValueError: ``target`` is no node's name.
+        Raises:
+            Refused: The leader refused the transfer; the message gives the reason.
+            OutcomeUnknown: The request was sent but not answered in time. The transfer may still happen.
+            Unavailable: No leader was reached in time.
+            ValueError: ``target`` is not a valid node name.
         """
         node = node_number(target)
         deadline_s = self._deadline_s(timeout)
@@ -272,18 +293,112 @@ class Client(MemberCalls):
                 raise question.refused(Refused(f"leadership was not handed over: {answer.reason}"))
             await anyio.sleep(pause_s)
 
+    async def members(self, *, is_stale: bool = False, timeout: float = 5.0) -> Members:  # noqa: ASYNC109
+        """Return the cluster membership, at least as recent as the leader's.
+
+        Args:
+            is_stale: Return the connected node's view instead, which may be outdated but needs no leader.
+            timeout: Seconds to wait.
+
+        Raises:
+            Unavailable: No leader (with ``is_stale``, no node) answered in time.
+        """
+        deadline_s = self._deadline_s(timeout)
+        version = 0 if is_stale else await self._leader_version(deadline_s)
+        backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
+        while True:
+            found = await self._read_members(deadline_s)
+            if found.version >= version:
+                return found
+            if not await _pause(backoff, deadline_s):
+                raise Unavailable(
+                    f"the leader has membership version {version}, but the connected node still has version "
+                    f"{found.version}; try again."
+                )
+
+    async def change_members(
+        self,
+        voters: Iterable[str],
+        learners: Iterable[str] = (),
+        *,
+        addresses: Mapping[str, str] = {},
+        incarnations: Mapping[str, str] = {},
+        witnesses: Iterable[str] = (),
+        if_version: int | None = None,
+        is_dry_run: bool = False,
+        timeout: float = 10.0,  # noqa: ASYNC109
+    ) -> Members:
+        """Replace the membership in one step, wait until the change is committed, and return the new membership.
+
+        A new node joins as a learner, under a name that was never used (``Members.next_node``). It can become a voter
+        once it has caught up. The call also succeeds if the change has already been made.
+
+        If a new leader has dropped the change, the client resubmits it. A resubmission never applies the change twice
+        and never undoes a later change.
+
+        Args:
+            voters: Names of all voters after the change.
+            learners: Names of all learners after the change.
+            addresses: ``host:port`` by name, for new members and members that moved. The addresses are not checked, and
+                clients are redirected to them immediately. Check them first with ``get_node_status``, as ``replog
+                member set-address`` does.
+            incarnations: Data directory ids in hex, by name, for new members. Without one, the cluster accepts the
+                first directory that it meets. Refused for an existing voter that has no incarnation in the log.
+            witnesses: New members that store the log but no state, and so never lead. Existing witnesses stay
+                witnesses.
+            if_version: Refuse the change unless the current membership has this version (compare-and-set).
+            is_dry_run: Only check that the change would be accepted, and return the current membership.
+            timeout: Seconds for the whole call, including resubmissions.
+
+        Raises:
+            ChangeRefused: The change was not made. The message gives the reason and what to do first.
+            OutcomeUnknown: The change was requested but not seen in the log in time. Repeating the call is safe.
+            Unavailable: No leader was reached in time. The change was not made.
+            TypeError: An argument has the wrong type.
+            ValueError: A node name, address or incarnation is invalid.
+        """
+        asked = wanted(voters, learners, addresses, incarnations, witnesses, if_version, is_dry_run=is_dry_run)
+        deadline_s = self._deadline_s(timeout)
+        backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
+        # Pin the version, because the request is also resent after a lost connection.
+        if if_version is None and not asked.is_dry_run:
+            asked = attrs.evolve(asked, if_version=await self._leader_version(deadline_s))
+        question: Question | None = None
+        while True:
+            question = Question(asked.request(self._traffic.reads.take_id()), deadline_s, after=question)
+            answer = await self._ask(question, ChangeMembersAnswer)
+            if answer.code in _ACCEPTED:
+                return await self._await_version(asked, answer.version, deadline_s, backoff)
+            is_outdated = answer.code == Code.OTHER_VERSION.value
+            if is_outdated and question.is_doubtful and answer.version > asked.if_version:
+                return await self._await_version(asked, asked.if_version + 1, deadline_s, backoff)
+            if is_outdated and if_version is not None and answer.version == if_version + 1:
+                members = await self._await_members(asked, answer.version, deadline_s, backoff)
+                if asked.is_dry_run or asked.is_in(members):  # an earlier call made this change
+                    return members
+                raise lost_to_another(answer.version)
+            may_rebase = is_outdated and if_version is None and not question.is_doubtful
+            if may_rebase:  # no leader has proposed this change, and the caller accepts any version
+                asked = attrs.evolve(asked, if_version=answer.version)
+            pause_s = backoff.next_s()
+            if not (answer.may_pass or may_rebase) or anyio.current_time() + pause_s > deadline_s:
+                message = f"the membership is unchanged: {answer.reason}; {advice_for(answer.code)}."
+                raise question.refused(ChangeRefused(message, code=answer.code))
+            await anyio.sleep(pause_s)
+
     @property
     def reconnects(self) -> int:
-        """How often a connection was lost, or could not be made."""
+        """The number of connections that were lost or could not be established."""
         return self._traffic.connection.reconnects
 
-    # --- the door ---
+    # --- validation and requests ---
 
     __reduce__ = not_shared
 
     def _check_usable(self) -> None:
         if self._refusal is not None:
-            raise type(self._refusal)(*self._refusal.args)  # a new one: one object raised often would grow for ever
+            # Raise a copy: the traceback of a reused exception would grow without bound.
+            raise type(self._refusal)(*self._refusal.args)
         self._loop.check()
 
     def _deadline_s(self, timeout: float | None) -> float:
@@ -302,7 +417,7 @@ class Client(MemberCalls):
         self._traffic.begin(call, now_s)
         return call
 
-    async def _ask(self, question: Question, wanted: type[_Reply]) -> _Reply:
+    async def _ask(self, question: Question, reply_type: type[_Reply]) -> _Reply:
         self._check_usable()
         self._traffic.ask(question)
         try:
@@ -311,11 +426,77 @@ class Client(MemberCalls):
             self._traffic.reads.forget(question)
         if question.error is not None:
             raise question.error
-        if not isinstance(question.answer, wanted):
-            raise Unavailable(f"the node answered another question, by a {type(question.answer).__name__}.")
+        if not isinstance(question.answer, reply_type):
+            raise Unavailable(f"the node sent an unexpected reply of type {type(question.answer).__name__}.")
         return question.answer
 
-    # --- its life ---
+    async def _report(self, deadline_s: float) -> NodeStatus:
+        """Request the connected node's status. Raises ``Unavailable`` on a timeout or an undecodable reply."""
+        answer = await self._ask(Question(StatusRequest(self._traffic.reads.take_id()), deadline_s), Status)
+        try:
+            return decode_status(answer.report)
+        except FrameError as error:
+            raise Unavailable(f"{error}.") from error
+
+    # --- membership changes ---
+
+    async def _leader_version(self, deadline_s: float) -> int:
+        """Return the leader's membership version, which it reports when it refuses a dry run without voters."""
+        probe = ChangeMembersRequest(self._traffic.reads.take_id(), (), is_dry_run=True)
+        return (await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)).version
+
+    async def _read_members(self, deadline_s: float) -> Members:
+        return members_of(await self._report(deadline_s))
+
+    async def _await_version(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+        """Wait until ``version`` is chosen, and return the members if they are the requested ones."""
+        members = await self._await_members(asked, version, deadline_s, backoff)
+        if asked.is_dry_run or asked.is_in(members):
+            return members
+        if members.version > version:
+            raise OutcomeUnknown.of_request(
+                f"the membership is at version {members.version} now: check whether version {version} was this change."
+            )
+        raise lost_to_another(version)
+
+    async def _await_members(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+        """Wait for members of at least ``version``, and resubmit the change whenever a leader has dropped it.
+
+        Every failure is ``OutcomeUnknown``, even a refusal: a later leader may still choose the first proposal.
+        """
+        proposed = f"membership version {version} was proposed, but is not in the log yet: check the members"
+        obstacle, probe_timeout_s = "", _PROBE_TIMEOUT_S
+        try:
+            while (members := await self._read_members(deadline_s)).version < version:
+                if not await _pause(backoff, deadline_s):
+                    raise OutcomeUnknown.of_request(f"{proposed}.{obstacle}")
+                if asked.is_dry_run or version != asked.if_version + 1:
+                    continue
+                try:
+                    answer = await self._resubmit(asked, min(deadline_s, anyio.current_time() + probe_timeout_s))
+                except (Unavailable, OutcomeUnknown):  # no leader answered; the log may have the change anyway
+                    probe_timeout_s *= 2
+                    continue
+                is_refused = answer.code not in (*_ACCEPTED, Code.CHANGE_OPEN.value, Code.OTHER_VERSION.value)
+                obstacle = f" The leader refuses to propose it again: {answer.reason}." if is_refused else ""
+                if is_refused and not answer.may_pass:
+                    raise OutcomeUnknown.of_request(f"{proposed}.{obstacle}")
+        except (Unavailable, Refused) as error:
+            raise OutcomeUnknown.of_request(f"{proposed}.{obstacle} {error}") from error
+        return members
+
+    async def _resubmit(self, asked: Wanted, deadline_s: float) -> ChangeMembersAnswer:
+        """Submit the change again if the leader's ballot has no proposal for it.
+
+        A dry run finds that out: a leader refuses it while a change is open. Dry runs stay out of the audit log.
+        """
+        probe = attrs.evolve(asked, is_dry_run=True).request(self._traffic.reads.take_id())
+        answer = await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)
+        if answer.code:
+            return answer
+        return await self._ask(Question(asked.request(self._traffic.reads.take_id()), deadline_s), ChangeMembersAnswer)
+
+    # --- lifecycle ---
 
     def _enter(self) -> Loop:
         self._loop = current_loop()
@@ -336,30 +517,36 @@ class Client(MemberCalls):
             self._stop(f"this client has failed: {self._failure!r}")
         finally:
             if self._refusal is None:
-                self._stop("the program has cancelled this client's own task, which asyncio.all_tasks() names, too")
+                self._stop("the program cancelled this client's background task, for example via asyncio.all_tasks()")
 
     def _stop(self, why: str) -> None:
         self._refusal = Unavailable(why)
         self._traffic.end_all(why)
 
     async def _leave(self) -> None:
-        """Nothing more is taken in, and everybody who waits hears so."""
+        """Close the client: reject new calls and fail those that are still waiting."""
         if isinstance(self._refusal, RuntimeError):
-            return  # in a process forked off, where the connection is the parent's
-        self._refusal = Unavailable("this client is being left; nothing can be asked of it.")
+            return  # This is a forked child, and the connection belongs to the parent.
+        self._refusal = Unavailable("this client is closing and accepts no new requests.")
         for follower in list(self._followers):
             follower.close()
         await self._traffic.leave()
+
+
+async def _pause(backoff: Backoff, deadline_s: float) -> bool:
+    """Sleep until the next attempt or the deadline, whichever is first. Return whether time is left."""
+    await anyio.sleep_until(min(anyio.current_time() + backoff.next_s(), deadline_s))
+    return anyio.current_time() < deadline_s
 
 
 _running: weakref.WeakSet[Client] = weakref.WeakSet()
 
 
 def _forbid_in_child() -> None:
-    """The event loop and the connection are the parent's."""
+    """Disable all clients in a forked child, because their event loop and connection belong to the parent."""
     for client in _running:
         client._refusal = RuntimeError(
-            "this client was made before the process forked, and belongs to the parent: make one in each process"
+            "this client was created before the process forked, and belongs to the parent: create one in each process"
         )
 
 

@@ -1,7 +1,7 @@
-"""How long a node that is dialled has to answer: longer once none of them was reached and some were late, since the
-way may be slow. And whether another cluster has taken the place of the one that is looked for.
+"""Connect to nodes with an adaptive timeout, and detect that the cluster has been replaced.
 
-Never: choose whom to dial.
+The timeout doubles when every node has failed and at least one attempt timed out, because the network may be slow.
+``core.endpoints`` chooses which node to connect to.
 """
 
 from __future__ import annotations
@@ -19,54 +19,58 @@ from .core.endpoints import Endpoints
 from .io_loop import DIAL_ERRORS
 
 LONGER_TIMES_MAX = 4
-"""How many times the ordinary time a node is given at most: one that is gone costs as much."""
+"""The maximum multiplier of the connect timeout. It is bounded because each dead node costs a full timeout."""
 
 
 class TimedDial(Protocol):
-    """``wire.dialing.dial`` with all but these."""
+    """``replog.net.dial.dial`` with the client name and credentials already bound."""
 
     async def __call__(self, address: str, cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]: ...
 
 
 class Dialer:
-    """Dials for one client; called as ``wire.dialing.Dial`` says.
+    """Opens the connections of one client. Implements ``replog.net.dial.Dial``.
 
-    Raises ``ClusterReplaced`` once the same other cluster answers at every address: one node alone may be mistaken.
+    A call raises ``ClusterReplaced`` only when the same other cluster answers at every known address, because a single
+    node could be misconfigured.
 
-    Parameters
-    ----------
-    timeout_s: the ordinary time.
+    Args:
+        endpoints: The known node addresses.
+        timeout_s: The normal connect timeout.
+        dial: Opens one connection and performs the handshake.
     """
 
     def __init__(self, endpoints: Endpoints, timeout_s: float, dial: TimedDial) -> None:
         self._endpoints = endpoints
         self._timeout_s = timeout_s
         self._dial = dial
-        self._times = 1
+        self._timeout_factor = 1
         self._failed: dict[str, bytes] = {}
-        """Who could not be reached since anybody was; with the other cluster that answers there, or empty."""
-        self._is_any_late = False
-        """One of them was not in time."""
+        """The addresses that failed since the last success, each with the id of the other cluster found there, or
+        empty.
+        """
+        self._has_timed_out = False
+        """Whether any of those failures was a timeout."""
 
     async def __call__(self, address: str, cluster: bytes) -> tuple[Link, Welcome]:
         began_s = anyio.current_time()
         try:
-            found = await self._dial(address, cluster, timeout_s=self._times * self._timeout_s)
+            found = await self._dial(address, cluster, timeout_s=self._timeout_factor * self._timeout_s)
         except DIAL_ERRORS as error:
             self._failed[address] = error.cluster if isinstance(error, OtherCluster) else b""
             found_there = {self._failed.get(known) for known in self._endpoints.addresses}
             if isinstance(error, OtherCluster) and found_there == {error.cluster}:
                 raise ClusterReplaced(str(error), cluster=error.cluster) from error
-            self._is_any_late |= isinstance(error, TimeoutError)
-            if self._is_any_late and None not in found_there:
-                self._times = min(2 * self._times, LONGER_TIMES_MAX)
-                self._begin_anew()
+            self._has_timed_out |= isinstance(error, TimeoutError)
+            if self._has_timed_out and None not in found_there:
+                self._timeout_factor = min(2 * self._timeout_factor, LONGER_TIMES_MAX)
+                self._reset_failures()
             raise
-        self._begin_anew()
+        self._reset_failures()
         if anyio.current_time() < began_s + self._timeout_s:
-            self._times = 1
+            self._timeout_factor = 1
         return found
 
-    def _begin_anew(self) -> None:
+    def _reset_failures(self) -> None:
         self._failed.clear()
-        self._is_any_late = False
+        self._has_timed_out = False

@@ -1,4 +1,4 @@
-"""What ``follow`` brings, decoded: which commands stand in a slot of the log, and whose they are."""
+"""Decode the log entries that ``Client.follow`` yields into commands and membership changes."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ EntryKind = Literal["commands", "no-op", "membership", "malformed"]
 
 @attrs.frozen(kw_only=True)
 class LoggedCommand:
-    """One command as it was proposed, which does not say that it ran.
+    """A command as it was proposed in the log. Its presence does not prove that it was applied.
 
-    Of one that stands in the log several times the first need not be the one that ran, so whoever runs them again may
-    come to another state; docs/COOKBOOK.md has a feed for exact copies.
+    A retried command can appear several times with the same session and sequence number. It ran at most once, and not
+    necessarily at its first occurrence. Replaying these commands may therefore produce a different state;
+    docs/COOKBOOK.md shows a change feed for exact copies.
 
-    Parameters
-    ----------
-    session, sequence: whose it is, and its number there, as in its ``Receipt``. A command that was sent again may stand
-        in the log several times under the same two numbers; it ran once at most.
-    payload: as it was submitted.
+    Attributes:
+        session: The id of the client session, as in ``Receipt``.
+        sequence: The command's sequence number in that session, as in ``Receipt``.
+        payload: The bytes that the client submitted.
     """
 
     session: int
@@ -38,18 +38,20 @@ class LoggedCommand:
 
 @attrs.frozen(kw_only=True)
 class DecodedEntry:
-    """One slot of the log.
+    """The decoded contents of one log slot.
 
-    Parameters
-    ----------
-    slot: its number, from 1.
-    kind: ``commands``; ``no-op``, which a new leader fills gaps with; ``membership``, who votes from here on; or
-        ``malformed``, bytes of no version that this one knows, which every replica skips.
-    time_ms: the stamp of the leader that proposed the commands, in milliseconds since 1970; None for the others.
-    commands: in order, none for the other kinds. What only opens or closes sessions is left out.
-    voters, learners: their names, of a membership.
-    version: of a membership; one of the version before is only a new leader's first entry, and changes nothing.
-    addresses: of a membership: where members are reached from here on, by name, as far as the log says it.
+    Attributes:
+        slot: The slot number, starting at 1.
+        kind: ``"commands"``; ``"no-op"``, with which a new leader fills gaps; ``"membership"``; or ``"malformed"`` for
+            a value that this release cannot decode, which every replica skips.
+        time_ms: The proposing leader's timestamp in milliseconds since the Unix epoch. None unless the kind is
+            ``"commands"``.
+        commands: The commands in order, without the requests that open or close sessions. Empty for other kinds.
+        voters: For a membership entry, the names of the voters.
+        learners: For a membership entry, the names of the learners.
+        version: For a membership entry, its version. A new leader's first entry repeats the previous version and
+            changes nothing.
+        addresses: For a membership entry, the member addresses that the log records, by name.
     """
 
     slot: int
@@ -63,18 +65,16 @@ class DecodedEntry:
 
 
 def decode_entry(entry: LogEntry) -> DecodedEntry:
-    """What a slot of the log holds; never raises for what a log can hold.
+    """Decode a log entry. An undecodable value gives the kind ``"malformed"`` instead of an exception.
 
-    Parameters
-    ----------
-    entry: as ``Client.follow`` brings it.
+    Args:
+        entry: An entry from ``Client.follow``.
 
-    Raises
-    ------
-    TypeError: it is something else.
+    Raises:
+        TypeError: ``entry`` is not a ``LogEntry``.
     """
     if not isinstance(entry, LogEntry):
-        raise TypeError(f"entry is a replog.LogEntry, as follow() brings it, not {type(entry).__name__}")
+        raise TypeError(f"entry must be a replog.LogEntry from follow(), not {type(entry).__name__}")
     try:
         value = decode_value(entry.value)
     except MalformedValue:

@@ -1,4 +1,4 @@
-"""How a program comes to a client: ``connect``."""
+"""``connect``, the context manager that creates, runs and closes a ``Client``."""
 
 from __future__ import annotations
 
@@ -17,31 +17,35 @@ from .options import ClientOptions
 def connect(
     endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
 ) -> AbstractAsyncContextManager[Client]:
-    """A client of the cluster behind ``endpoints``; it connects when it is first used, and again as often as needed.
+    """Return an async context manager for a client of the cluster at ``endpoints``. Works with trio and asyncio.
 
-    Leaving the block ends every call that is still waiting: ``OutcomeUnknown`` if it was sent, else ``Unavailable``.
-    What the block raises comes out as it is.
+    The client connects on first use and reconnects automatically. Exiting the block fails every call that is still
+    waiting: with ``OutcomeUnknown`` if its command was sent, else with ``Unavailable``. An exception from the block
+    propagates unchanged, not wrapped in an exception group.
 
-    Parameters
-    ----------
-    endpoints: ``host:port`` of some of the nodes; the others are learned from them.
-    name: for the nodes' logs.
-    options: deadlines, limits and pauses; every one has a default.
-    tls: the folder that ``replog cert client`` made, or ``TlsOptions`` with the three files; read again for each
-        connection. Left out: the folder that the variable ``REPLOG_TLS`` names, and no TLS if there is none.
+    Args:
+        endpoints: ``host:port`` of at least one node. The other members are discovered.
+        name: A client name for the nodes' logs, at most 200 bytes.
+        options: Timeouts, limits and retry delays. Defaults to ``ClientOptions()``.
+        tls: A directory created by ``replog cert client``, or ``TlsOptions`` with the certificate, key and CA files.
+            The files are reloaded for each connection. Defaults to the directory in the environment variable
+            ``REPLOG_TLS``, or to no TLS if that is unset.
 
-    Raises
-    ------
-    ConfigError: the files of ``tls`` can't be used.
-    TypeError, ValueError: no endpoint is given, or one is no ``host:port``; another argument can't be meant.
-    ImportError: ``options.tracing`` needs OpenTelemetry.
+    Raises:
+        ConfigError: The TLS files are missing or invalid.
+        TypeError: An argument has the wrong type.
+        ValueError: ``endpoints`` is empty or has an invalid address, or ``name`` is invalid.
+        ImportError: ``options.tracing`` is set but OpenTelemetry is not installed.
     """
-    return _Block(lambda: _kind_of(options)(endpoints, name=name, options=options, tls=tls))
+    return _ClientContext(lambda: _client_class(options)(endpoints, name=name, options=options, tls=tls))
 
 
-class _Block(AbstractAsyncContextManager[Client]):
-    """The life of a client. No generator: asyncio closes all that are left at its end at once, and one of the
-    program's own that holds this one would find it closing."""
+class _ClientContext(AbstractAsyncContextManager[Client]):
+    """The context manager that ``connect`` returns.
+
+    It is a class because asyncio closes all remaining async generators concurrently at shutdown. A generator of the
+    program that holds a generator-based context manager would find it already closing.
+    """
 
     def __init__(self, make: Callable[[], Client]) -> None:
         self._make = make
@@ -49,28 +53,26 @@ class _Block(AbstractAsyncContextManager[Client]):
     async def __aenter__(self) -> Client:
         self._client = self._make()
         loop = self._client._enter()
-        self._beside = loop.beside(self._client._run, self._client._leave)
-        await self._beside.__aenter__()
+        self._background = loop.beside(self._client._run, self._client._leave)
+        await self._background.__aenter__()
         return self._client
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         try:
-            await self._beside.__aexit__(kind, error, traceback)
+            await self._background.__aexit__(kind, error, traceback)
         finally:
             self._client._refusal = Unavailable(LEFT)
         if error is None and self._client._failure is not None:
             raise self._client._failure
 
 
-def _kind_of(options: ClientOptions | None) -> type[Client]:
+def _client_class(options: ClientOptions | None) -> type[Client]:
     if not isinstance(options, ClientOptions) or not options.tracing:
         return Client
     try:
         from .tracing import TracedClient
     except ModuleNotFoundError as error:
-        raise ImportError(
-            f"{error.name} is not installed; pip install 'replog[otel]' brings what tracing needs"
-        ) from None
+        raise ImportError(f"{error.name} is not installed; tracing requires it: pip install 'replog[otel]'") from None
     return TracedClient

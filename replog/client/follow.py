@@ -1,8 +1,10 @@
-"""The log itself, read as it grows, over a connection of its own that is made again whenever it is lost.
+"""Stream committed log entries over a dedicated connection that reconnects automatically (``Client.follow``).
 
-A cluster that was begun anew under the same name has the same id, and another log. So each node says with which batch
-its log began, as soon as it knows. Some never do, of a cluster that a release before began: so each connection begins
-with the entry that was given last, and goes on only if the node has the same one there.
+A cluster that was recreated under the same name has the same id but a different log. Two checks detect this:
+
+- Each node reports the log's genesis (the identity of its first batch) as soon as it knows it.
+- Nodes of a cluster created by an older release may never know the genesis. So each new connection also requests the
+  last delivered entry again, and continues only if that entry is unchanged.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from contextlib import aclosing
 import anyio
 
 from replog.errors import ClusterReplaced, Compacted, Unavailable
-from replog.net.dial import Dial
+from replog.net.dial import Dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import (
@@ -39,22 +41,21 @@ from .io_loop import DIAL_ERRORS
 from .options import ClientOptions
 
 CREDIT_SLOTS = 256
-"""Slots that a node may send before it is told that some have been taken."""
+"""Flow control window: the number of slots that a node may send before the reader grants more credit."""
 
-_TELL_AGAIN_S = 60.0
+_OUTAGE_REPORT_INTERVAL_S = 60.0
 
 
 class NodeUnresponsive(Exception):
-    """The node answers nothing, or may be cut off from the others."""
+    """The node does not respond, or may be partitioned from the rest of the cluster."""
 
 
 class Follower:
-    """One reader of the log.
+    """Reads the log from any reachable node, and fails over to another node when the connection is lost.
 
-    Parameters
-    ----------
-    first: the first slot to read.
-    genesis: of the log to keep to, see ``FollowedLog``; empty: of whichever there is.
+    Args:
+        first: The first slot to read.
+        genesis: The expected genesis (see ``FollowedLog``). If empty, the first one reported is accepted.
     """
 
     def __init__(self, endpoints: Endpoints, options: ClientOptions, dial: Dial, first: int, genesis: str) -> None:
@@ -63,55 +64,56 @@ class Follower:
         self._dial = dial
         self._next_slot = first
         self.genesis = genesis
-        self._given: LogEntry | None = None
-        """The newest entry that was given, as long as a node may have it."""
+        self._last_delivered: LogEntry | None = None
+        """The last entry delivered to the caller; None once the nodes have compacted it."""
         self._cluster = b""
         self._backoff = Backoff(options.redial_first_s, options.redial_max_s, random_module.Random())
         self._patience = Patience(options)
         self._compacted: dict[str, Slot] = {}
-        """Where the next slot is gone, with those through which slot."""
+        """The compaction point of each node that no longer has the next slot, by address."""
         self._searched_since_s = 0.0
-        """When it was first found gone, or a little before: nobody who has failed since is waited for."""
+        """Shortly before the next slot was first found compacted. Nodes that have failed since then are not waited for.
+        """
         self._link: Link | None = None
-        self._unheard_since_s: float | None = None
-        """When it began to look for a node that says more than its greeting; None while one does."""
-        self._looked_s = 0.0
-        """How long steps that were cancelled have looked for one that greets, since one did or that was told."""
+        self._waiting_since_s: float | None = None
+        """When the search for a node that responds after the handshake began; None while a node is responding."""
+        self._unreachable_s = 0.0
+        """Time that cancelled steps spent failing to connect. It counts towards the timeout of the next step."""
         self._dialled_at_s = math.inf
-        """Since when a node has been given time to greet; infinite while none is."""
+        """When the current connection attempt began; infinity if there is none."""
         self.is_closed = False
 
     def close(self) -> None:
-        """The client or this log has been left: whoever reads hears so."""
+        """Close the connection. A task that is reading gets ``Unavailable``."""
         self.is_closed = True
         if self._link is not None:
             self._link.close()
 
     async def entries(self, cluster: bytes) -> AsyncGenerator[LogEntry, None]:
-        """Slot by slot, for ever. ``cluster``: the one to keep to, empty for whichever answers first.
+        """Yield log entries in slot order, forever. ``cluster`` is the required cluster id, or empty to accept any.
 
-        After a step that raised or was cancelled this begins anew, and so does the patience with the nodes: one that
-        greeted and then had nothing to tell may only have an idle log. Only the time in which none greeted adds up, so
-        that whoever asks ten times a second hears of an outage, too; without the time of a node that the end of a step
-        cut short, which may be well and far away.
+        After a step raises or is cancelled, the caller creates a new generator. Its timeout starts afresh if a node
+        completed the handshake, because a quiet node may simply have an idle log. Time without any handshake
+        accumulates across steps, so a caller that polls with short timeouts still learns of an outage. A connection
+        attempt that was cut short by cancellation does not count, because the node may be healthy but distant.
         """
         self._cluster = cluster
-        self._unheard_since_s = None
+        self._waiting_since_s = None
         while True:
             self._link, address = await self._reach()
             try:
                 async with aclosing(self._read(self._link, address)) as entries:
                     async for entry in entries:
                         self._next_slot = entry.slot + 1
-                        self._given = entry
+                        self._last_delivered = entry
                         self._compacted.clear()
                         self._backoff.reset()
                         yield entry
-            except _Dropped as gone:
+            except _SlotsCompacted as gone:
                 self._on_compacted(address, gone)
             except (LinkClosed, FrameError, NodeUnresponsive) as error:
                 if not self.is_closed:
-                    self._endpoints.note_failure(address, error, anyio.current_time())
+                    self._endpoints.note_failure(address, in_words(error), anyio.current_time())
             finally:
                 self._link.close()
             self._check_open()
@@ -119,12 +121,15 @@ class Follower:
 
     def _check_open(self) -> None:
         if self.is_closed:
-            raise Unavailable("the log can't be followed any more: this client was left.")
+            raise Unavailable("cannot follow the log: this client was closed.")
 
-    def _on_compacted(self, address: str, gone: _Dropped) -> None:
-        """Another node may still have the slot. Raises ``Compacted`` once each has said that it is gone, or failed."""
-        if gone.through < self._next_slot:  # what is wanted is there, and only what it follows on is gone
-            self._given = None
+    def _on_compacted(self, address: str, gone: _SlotsCompacted) -> None:
+        """Record that a node has compacted the next slot. Raises ``Compacted`` once every node has done so or has
+        failed.
+        """
+        # Only the previously delivered entry was compacted, and the next slot is still available.
+        if gone.through < self._next_slot:
+            self._last_delivered = None
             return
         if not self._compacted:
             self._searched_since_s = anyio.current_time() - self._options.avoid_failed_s
@@ -134,20 +139,22 @@ class Follower:
             first_slot = min(self._compacted.values()) + 1
             self._compacted.clear()
             raise Compacted(
-                f"slot {self._next_slot:,} is compacted away; the log begins at slot {first_slot:,}. Read the "
-                "state, which has what came before, then follow from there.",
+                f"slot {self._next_slot:,} has been compacted; the log begins at slot {first_slot:,}. Query the "
+                "state, which includes the effects of the earlier slots, then follow from there.",
                 first_slot=first_slot,
             ) from None
 
     async def _reach(self) -> tuple[Link, str]:
-        """A connection to whatever node greets first, in turn. Raises ``Unavailable`` and ``ClusterReplaced``."""
-        if self._unheard_since_s is None:
-            self._unheard_since_s = anyio.current_time() - self._looked_s
-        self._looked_s, self._dialled_at_s = 0.0, math.inf
+        """Try the nodes in turn and return the first connection with its address. Raises ``Unavailable`` or
+        ``ClusterReplaced``.
+        """
+        if self._waiting_since_s is None:
+            self._waiting_since_s = anyio.current_time() - self._unreachable_s
+        self._unreachable_s, self._dialled_at_s = 0.0, math.inf
         try:
-            return await self._reach_until(self._unheard_since_s + self._options.timeout_s)
+            return await self._reach_until(self._waiting_since_s + self._options.timeout_s)
         except anyio.get_cancelled_exc_class():
-            self._looked_s = min(anyio.current_time(), self._dialled_at_s) - self._unheard_since_s
+            self._unreachable_s = min(anyio.current_time(), self._dialled_at_s) - self._waiting_since_s
             raise
 
     async def _reach_until(self, deadline_s: float) -> tuple[Link, str]:
@@ -155,17 +162,17 @@ class Follower:
         while True:
             self._check_open()
             if anyio.current_time() > deadline_s:
-                raise Unavailable(f"nobody can be asked for the log. {endpoints.situation()}")
+                raise Unavailable(f"cannot follow the log: no node is responding. {endpoints.situation()}")
             self._dialled_at_s = anyio.current_time()
             address = endpoints.choose(self._dialled_at_s)
             try:
                 link, welcome = await self._dial(address, self._cluster)
             except ClusterReplaced:
-                raise  # nobody there will ever have this log again
+                raise  # Retrying is pointless: the new cluster will never have this log.
             except DIAL_ERRORS as error:
-                endpoints.note_failure(address, error, anyio.current_time())
+                endpoints.note_failure(address, in_words(error), anyio.current_time())
             else:
-                if self.is_closed:  # meanwhile, and nobody else would ever end this link
+                if self.is_closed:  # Closed during the handshake, so no other task would close this connection.
                     link.close()
                 endpoints.note_answer(address)
                 self._patience.on_greeted(address, anyio.current_time())
@@ -176,9 +183,9 @@ class Follower:
             await anyio.sleep(self._backoff.next_s())
 
     async def _read(self, link: Link, address: str) -> AsyncGenerator[LogEntry, None]:
-        """Entries as they come over one link, asking for more before they run out."""
-        given = self._given
-        _say(link, Follow(Slot(self._next_slot) if given is None else given.slot, CREDIT_SLOTS))
+        """Yield the entries received on one connection, and grant more credit as they are consumed."""
+        delivered = self._last_delivered
+        _send(link, Follow(Slot(self._next_slot) if delivered is None else delivered.slot, CREDIT_SLOTS))
         silence = Silence(self._options, self._patience)
         silence.on_heard(link.bytes_received, anyio.current_time())
         while True:
@@ -195,39 +202,40 @@ class Follower:
                     if message.genesis:
                         self._check_genesis(message.genesis.hex())
                     if not message.entries and message.compacted_through:
-                        raise _Dropped(message.compacted_through)
+                        raise _SlotsCompacted(message.compacted_through)
                     for entry in message.entries:
-                        due = self._next_slot if given is None else given.slot
+                        due = self._next_slot if delivered is None else delivered.slot
                         if entry.slot != due:
-                            raise FrameError(f"slot {entry.slot} came where {due} was due")
-                        if given is not None:
-                            _check_same(entry, given)
-                            given = None
+                            raise FrameError(f"received slot {entry.slot}, expected slot {due}")
+                        if delivered is not None:
+                            _check_same(entry, delivered)
+                            delivered = None
                             continue
                         yield entry
-                    _say(link, Follow(Slot(self._next_slot), len(message.entries)))
+                    _send(link, Follow(Slot(self._next_slot), len(message.entries)))
 
-    def _check_genesis(self, told: str) -> None:
-        if self.genesis not in ("", told):
+    def _check_genesis(self, reported: str) -> None:
+        if self.genesis not in ("", reported):
             raise ClusterReplaced(
-                "the log did not begin as the one that was read: another cluster has taken the place of that one, "
-                "restored or begun anew, and what was made of its log has to be made anew."
+                "the log has a different genesis than the one read so far: the cluster was restored or recreated. "
+                "Rebuild any data derived from the old log."
             )
-        self.genesis = told
+        self.genesis = reported
 
     async def _receive(self, link: Link, address: str, silence: Silence) -> Sequence[tuple[Kind, bytes]]:
-        """The next frames. A log that does not grow is silent for long, so the node is asked whether it lives.
+        """Return the next frames. While the log is idle, ping the node to check that it is alive.
 
-        Raises ``NodeUnresponsive`` if it does not.
+        Raises:
+            NodeUnresponsive: The node did not answer the ping in time.
         """
         while True:
             with anyio.move_on_after(self._options.ping_after_s):
                 frames = await link.receive()
-                self._unheard_since_s = None
+                self._waiting_since_s = None
                 return frames
             match silence.judge(link.flow, anyio.current_time()):
                 case Verdict.PING:
-                    _say(link, Ping(1))
+                    _send(link, Ping(1))
                 case Verdict.LEAVE:
                     self._patience.on_left(address)
                     raise NodeUnresponsive(HANGS)
@@ -236,12 +244,13 @@ class Follower:
 
 
 class FollowedLog(AsyncIterator[LogEntry]):
-    """The log's entries, slot by slot, for ever. Made by ``Client.follow``.
+    """An endless async iterator over the committed log entries, in slot order. ``Client.follow`` creates it.
 
-    A step that was cancelled, by a timeout say, or that raised may be made again: it goes on behind the last entry that
-    was given, where a generator would say that the log has ended.
+    Unlike a generator, it stays usable after a step is cancelled (by a timeout, for example) or raises. Iteration then
+    resumes after the last delivered entry. Only one task may wait for an entry at a time.
 
-    Whoever goes on another day keeps ``genesis`` with the last slot, and gives ``Client.follow`` both.
+    To resume after a restart, save ``genesis`` with the last slot read, and pass it to ``Client.follow`` with the next
+    slot.
     """
 
     def __init__(self, follower: Follower, cluster: bytes) -> None:
@@ -252,19 +261,19 @@ class FollowedLog(AsyncIterator[LogEntry]):
 
     @property
     def genesis(self) -> str:
-        """Which log it is: ``NodeStatus.genesis``. Empty before the first command, and where no node knows."""
+        """The identity of the log (``NodeStatus.genesis``). Empty before the first command, or if no node knows it."""
         return self._follower.genesis
 
     @property
     def is_left(self) -> bool:
-        """Whether nothing will come any more: this log or its client was left."""
+        """Whether this iterator or its client has been closed."""
         return self._is_closed or self._follower.is_closed
 
     async def __anext__(self) -> LogEntry:
         if self._is_closed:
             raise StopAsyncIteration
         if self._is_read:
-            raise RuntimeError("another task waits for this log's next entry; each reader follows it for itself")
+            raise RuntimeError("another task is already waiting for this log's next entry; call follow() in each task")
         if self._entries is None:
             self._entries = self._follower.entries(self._cluster)
         self._is_read = True
@@ -273,14 +282,17 @@ class FollowedLog(AsyncIterator[LogEntry]):
         except BaseException as error:
             self._entries = None
             if self._is_closed and isinstance(error, Unavailable):
-                raise StopAsyncIteration from None  # another task has closed it meanwhile
+                raise StopAsyncIteration from None  # Another task closed the iterator meanwhile.
             raise
         finally:
             self._is_read = False
 
     async def aclose(self) -> None:
-        """Leave the log; ``contextlib.aclosing`` calls it. A task that waits for the next entry hears that there is
-        none, at once or when the node that it is connecting to has answered."""
+        """Close the iterator; ``contextlib.aclosing`` calls this.
+
+        A task that is waiting for an entry sees the iteration end, immediately or once its current connection attempt
+        finishes.
+        """
         self._is_closed = True
         if self._is_read:
             self._follower.close()
@@ -289,11 +301,12 @@ class FollowedLog(AsyncIterator[LogEntry]):
 
 
 async def through_outages(log: FollowedLog, tell: Callable[[str], None]) -> AsyncGenerator[LogEntry, None]:
-    """The entries of ``log``, however long nobody can be asked for it; ``tell`` hears of that once a minute.
+    """Yield the entries of ``log``, retrying through outages of any length.
 
-    It ends with ``log``, and raises ``Unavailable`` once the client was left.
+    During an outage, ``tell`` is called with a message at most once a minute. The generator ends when ``log`` is
+    closed, and raises ``Unavailable`` if the client is closed.
     """
-    told_at_s = -math.inf
+    reported_at_s = -math.inf
     while True:
         try:
             async for entry in log:
@@ -302,30 +315,30 @@ async def through_outages(log: FollowedLog, tell: Callable[[str], None]) -> Asyn
         except Unavailable as error:
             if log.is_left:
                 raise
-            if anyio.current_time() >= told_at_s + _TELL_AGAIN_S:
-                told_at_s = anyio.current_time()
-                tell(f"{error} It is tried again until somebody answers.")
+            if anyio.current_time() >= reported_at_s + _OUTAGE_REPORT_INTERVAL_S:
+                reported_at_s = anyio.current_time()
+                tell(f"{error} Retrying until a node answers.")
         await anyio.lowlevel.checkpoint()
 
 
-class _Dropped(Exception):
-    """The node asked has dropped the slots asked for."""
+class _SlotsCompacted(Exception):
+    """The node has compacted the requested slots, up to and including ``through``."""
 
     def __init__(self, through: Slot) -> None:
         super().__init__(through)
         self.through = through
 
 
-def _check_same(entry: LogEntry, given: LogEntry) -> None:
-    """Raise ``ClusterReplaced`` if a log has something else where this one had ``given``."""
-    if entry.value != given.value:
+def _check_same(entry: LogEntry, delivered: LogEntry) -> None:
+    """Raise ``ClusterReplaced`` if a re-read entry differs from the one that was delivered for the same slot."""
+    if entry.value != delivered.value:
         raise ClusterReplaced(
-            f"slot {entry.slot} holds something else than it did: another cluster has taken the place of this one, "
-            "begun anew under the same name."
+            f"the entry in slot {entry.slot} has changed: the cluster was recreated under the same name. "
+            "Rebuild any data derived from the old log."
         )
 
 
-def _say(link: Link, message: ClientMessage) -> None:
-    """What does not fit ends the link, as everywhere."""
+def _send(link: Link, message: ClientMessage) -> None:
+    """Send a message, and close the connection if its send buffer is full."""
     if not link.write(encode_frame(Kind.CLIENT, [message])):
         link.close()

@@ -1,7 +1,7 @@
-"""What a client has to say and hears, over one connection: many callers, one session.
+"""The client's I/O loop, which connects the sans-IO ``ClientProtocol`` to a socket, a clock and an event loop.
 
-Commands that wait together leave as one frame, and one frame of replies wakes all their callers. What is said, and what
-comes of it, is decided in ``conversation``; here it meets a link, a clock and an event loop.
+Commands that are queued together are sent in one frame, and one frame of replies wakes all their callers. All protocol
+decisions are made in ``core.protocol``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import anyio
 import anyio.abc
 
 from replog.errors import ClusterReplaced, ReplogError
-from replog.net.dial import Dial
+from replog.net.dial import Dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
 from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
@@ -28,68 +28,72 @@ from .options import ClientOptions
 from .waiters import Loop, Parked, ParkedCall
 
 DIAL_ERRORS = (OSError, LinkClosed, FrameError, TimeoutError, ValueError, ReplogError)
-"""Why a node could not be reached."""
-_FAREWELL_S = 0.2
-"""How long a client that is left waits for its last words to leave."""
+"""The exceptions that a failed connection attempt can raise."""
+_CLOSE_TIMEOUT_S = 0.2
+"""How long a closing client waits for its final messages to be sent."""
 
 SUBMISSION_BYTES_MAX = 2**20
-"""Of a node that does not say what it takes."""
+"""The submission size limit to assume if a node does not announce one."""
 
 GROUP_CALLS = 512
-"""So many calls leave at once, though more callers may be ready: the leader and its disk begin meanwhile.
-Fewer would leave the leader with small batches, and a disk writes a large one in about the same time."""
+"""Flush after this many calls even if more callers are ready, so that the leader can start writing.
+
+A lower value would give the leader small batches, which take about as long to fsync as large ones.
+"""
 
 
 class IoLoop:
-    """Runs beside the program for as long as its client lives."""
+    """The background tasks of one client: connecting and receiving, sending, and checking timeouts."""
 
     def __init__(
         self, endpoints: Endpoints, options: ClientOptions, dial: Dial, loop: Loop, random: random_module.Random
     ) -> None:
         self.endpoints = endpoints
-        self._conversation = ClientProtocol(loop.wake, lambda: os.urandom(16), endpoints, options, random)
+        self._protocol = ClientProtocol(loop.wake, lambda: os.urandom(16), endpoints, options, random)
         self._now_s, self._park, self._wake = loop.now_s, loop.park, loop.wake
-        self.session = self._conversation.session
-        self.reads = self._conversation.reads
-        self.connection = self._conversation.connection
+        self.session = self._protocol.session
+        self.reads = self._protocol.reads
+        self.connection = self._protocol.connection
         self.link: Link | None = None
         self.cluster = b""
-        """Which cluster was met first; no other one is spoken to."""
+        """The id of the first cluster that the client connected to. Nodes of other clusters are rejected."""
         self.on_replaced: Callable[[ClusterReplaced], None] = lambda _error: None
-        """Called when another cluster has taken the place of that one."""
+        """Called when the cluster has been replaced by another one."""
         self._options = options
         self._dial = dial
-        self._sender, self._dialler = Parked(), Parked()
-        """Where the two tasks wait until there is something to do."""
-        self._is_stirred = False
-        """There is something that the sending task has not looked at."""
+        self._sender, self._connector = Parked(), Parked()
+        """Where the sending task and the connecting task sleep until they have work."""
+        self._is_notified = False
+        """Whether there is new work that the sending task has not seen yet."""
         self._was_alone = False
-        self._gathered = 0
-        """Calls since the last frame."""
+        self._unflushed_calls = 0
+        """The number of calls queued since the last flush."""
 
-    # --- callers ---
+    # --- requests from callers ---
 
     def begin(self, call: ParkedCall, now_s: float) -> None:
-        """Take a call in. Where nobody is likely to join, it leaves at once, without waking the sending task.
+        """Queue a call. Under low load, send it immediately without waking the sending task.
 
-        Raises ``Overloaded``.
+        Raises:
+            Overloaded: The send queue is full.
         """
         is_lone = self._was_alone and self.session.is_ready
         self.session.add(call)
-        self._gathered += 1
-        if (is_lone or self._gathered >= GROUP_CALLS) and self._flush(now_s):
+        self._unflushed_calls += 1
+        if (is_lone or self._unflushed_calls >= GROUP_CALLS) and self._flush(now_s):
             return
-        if not self._is_stirred or self._dialler.waiter is not None:  # else a caller before this one has done it
-            self._stir()
+        # Otherwise an earlier caller has already woken the tasks.
+        if not self._is_notified or self._connector.waiter is not None:
+            self._notify()
 
     def trace(self, traceparent: str) -> None:
-        """What leaves next is part of this trace (W3C)."""
-        self._conversation.trace = traceparent
+        """Attach a W3C ``traceparent`` to the next batch of commands."""
+        self._protocol.trace = traceparent
 
     async def read(self, read: Read) -> None:
-        """Until something has come of it."""
-        self._conversation.read(read)
-        self._stir()
+        """Queue a read and wait until it has a reply or an error."""
+        self._protocol.read(read)
+        self._notify()
         try:
             await self._park(read)
         except BaseException:
@@ -98,52 +102,52 @@ class IoLoop:
 
     def ask(self, question: Question) -> None:
         self.reads.ask(question)
-        self._stir()
+        self._notify()
 
-    def _stir(self) -> None:
-        """There is something to do."""
-        self._is_stirred = True
+    def _notify(self) -> None:
+        """Wake the sending task and the connecting task."""
+        self._is_notified = True
         if self._sender.waiter is not None:
             self._wake(self._sender)
-        if self._dialler.waiter is not None:
-            self._wake(self._dialler)
+        if self._connector.waiter is not None:
+            self._wake(self._connector)
 
-    # --- its life ---
+    # --- lifecycle ---
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Run the background tasks until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._stay_connected)
             tasks.start_soon(self._send_forever)
             tasks.start_soon(self._watch_forever)
 
     async def leave(self) -> None:
-        """End every call, and close the session, so that the log need not remember it; nobody waits for the answer."""
-        last_words = self._conversation.leave()
+        """Fail all outstanding calls, request that the session be closed, and disconnect without awaiting a reply."""
+        final_messages = self._protocol.leave()
         link = self.link
         if link is not None:
-            if last_words:
-                self._write(last_words)
-                with anyio.move_on_after(_FAREWELL_S, shield=True):
+            if final_messages:
+                self._write(final_messages)
+                with anyio.move_on_after(_CLOSE_TIMEOUT_S, shield=True):
                     await link.wait_drained()
             link.close()
 
     def end_all(self, why: str) -> None:
-        """Everybody who waits hears that nobody works for him any more."""
-        self._conversation.end_all(why)
+        """Fail all outstanding calls and reads; ``why`` goes into the error message."""
+        self._protocol.end_all(why)
 
     async def _stay_connected(self) -> None:
         connection = self.connection
         while True:
-            while not self._conversation.is_waited_for:
-                await self._park(self._dialler)
+            while not self._protocol.is_waited_for:
+                await self._park(self._connector)
             if connection.is_closed:
                 return
             address = connection.dial(self._now_s())
             try:
                 link, welcome = await self._dial(address, self.cluster)
             except DIAL_ERRORS as error:
-                connection.on_unreached(error, self._now_s())
+                connection.on_unreached(in_words(error), self._now_s())
                 if isinstance(error, ClusterReplaced):
                     self._on_replaced(error)
             else:
@@ -152,14 +156,14 @@ class IoLoop:
             connection.on_rested()
 
     def _on_replaced(self, error: ClusterReplaced) -> None:
-        """Nothing new is asked of the cluster that is there now; what is open may be known to it."""
+        """Stop accepting new calls. Commands in flight are resent to the new cluster, which may know their outcome."""
         self.cluster = error.cluster
         self.on_replaced(error)
-        self._conversation.retire(str(error))
+        self._protocol.retire(str(error))
 
     async def _use(self, link: Link, welcome: Welcome) -> None:
-        """One connection, from its welcome to its end."""
-        error: BaseException | None = None
+        """Receive and dispatch messages until the connection ends."""
+        problem: str | None = None
         self._open(link, welcome)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(link.drain_forever)
@@ -168,45 +172,47 @@ class IoLoop:
                     for _, payload in await link.receive():
                         self._on_messages(link, decode_payload(Kind.NODE, payload, list))
             except (LinkClosed, FrameError) as lost:
-                error = None if link.is_closed else lost  # else this end closed it, and has noted why
+                problem = None if link.is_closed else in_words(lost)  # A local close has recorded its own reason.
             finally:
                 link.close()
                 self.link = None
-                self._conversation.on_lost(error, self._now_s())
+                self._protocol.on_lost(problem, self._now_s())
                 tasks.cancel_scope.cancel()
 
     def _open(self, link: Link, welcome: Welcome) -> None:
         self.link = link
         self.cluster = welcome.cluster
-        self._conversation.meet(welcome.members, welcome.version)
-        self._conversation.limit(welcome.submission_bytes_max or SUBMISSION_BYTES_MAX)
-        self._conversation.on_greeted(welcome.node, self._now_s(), welcome.name, is_leading=welcome.is_leading)
-        self._stir()
+        self._protocol.meet(welcome.members, welcome.version)
+        self._protocol.limit(welcome.submission_bytes_max or SUBMISSION_BYTES_MAX)
+        self._protocol.on_greeted(welcome.node, self._now_s(), welcome.name, is_leading=welcome.is_leading)
+        self._notify()
 
     # --- sending ---
 
     async def _send_forever(self) -> None:
-        """Everything that waits leaves as one frame; what comes meanwhile makes the next one."""
+        """Flush the queued messages whenever there is new work or a retry is due, pausing while the socket is backed
+        up.
+        """
         while True:
-            deadline_s = self._conversation.deadline_s
-            if self._is_stirred:
+            deadline_s = self._protocol.deadline_s
+            if self._is_notified:
                 await anyio.lowlevel.checkpoint()
             elif deadline_s == math.inf or self.link is None:
                 await self._park(self._sender)
             else:
                 with anyio.move_on_after(max(0.0, deadline_s - self._now_s())):
                     await self._park(self._sender)
-            self._is_stirred = False
+            self._is_notified = False
             self._flush(self._now_s())
             link = self.link
             if link is not None and link.unsent_bytes > self._options.unsent_bytes_max:
                 await link.wait_drained()
 
     def _flush(self, now_s: float) -> bool:
-        """One frame of everything that may leave. Whether there was anything."""
+        """Write all messages that may be sent now. Return whether there were any."""
         session = self.session
-        before, self._gathered = session.commands_in_flight, 0
-        messages = self._conversation.take(now_s)
+        before, self._unflushed_calls = session.commands_in_flight, 0
+        messages = self._protocol.take(now_s)
         self._was_alone = session.commands_in_flight - before == 1
         if messages:
             self._write(messages)
@@ -220,30 +226,30 @@ class IoLoop:
 
     def _write_frame(self, link: Link, frame: Sequence[ClientMessage]) -> None:
         if not link.write(encode_frame(Kind.CLIENT, frame)):
-            link.close()  # nothing may be sent behind what was lost
+            link.close()  # A frame was dropped, so later frames must not be sent.
 
-    # --- what nodes say ---
+    # --- receiving ---
 
     def _on_messages(self, link: Link, messages: Sequence[NodeMessage]) -> None:
-        if self._conversation.on_messages(messages, self._now_s()):
+        if self._protocol.on_messages(messages, self._now_s()):
             link.close()
-        if self._conversation.is_waited_for:
-            self._stir()
+        if self._protocol.is_waited_for:
+            self._notify()
 
-    # --- deadlines, and nodes that hang ---
+    # --- timeouts and failure detection ---
 
     async def _watch_forever(self) -> None:
-        """A few times a second, however many wait: a timer a call would cost more than the call."""
+        """Poll the call deadlines and the node's liveness. One poll for all calls is cheaper than a timer per call."""
         while True:
             await anyio.sleep(self._options.watch_interval_s)
             now_s = self._now_s()
-            self._conversation.end_overdue(now_s)
+            self._protocol.end_overdue(now_s)
             link = self.link
             if link is None:
                 continue
-            match self._conversation.judge(link.flow, now_s):
+            match self._protocol.judge(link.flow, now_s):
                 case Verdict.PING:
-                    self._write([self._conversation.ping()])
+                    self._write([self._protocol.ping()])
                 case Verdict.LEAVE:
                     link.close()
                 case Verdict.WAIT:
@@ -251,7 +257,7 @@ class IoLoop:
 
 
 def in_frames(messages: Sequence[ClientMessage], frame_bytes_max: float) -> Iterator[list[ClientMessage]]:
-    """In one frame, or in several where a node is not sure to take one."""
+    """Split messages into frames that stay within a node's limits on frame size and number of reads."""
     frame: list[ClientMessage] = []
     frame_bytes = frame_reads = 0
     for message in messages:
@@ -267,7 +273,7 @@ def in_frames(messages: Sequence[ClientMessage], frame_bytes_max: float) -> Iter
 
 
 def _bytes_of(message: ClientMessage) -> int:
-    """About what a message takes on the wire."""
+    """Estimate the encoded size of a message in bytes."""
     match message:
         case Submit():
             return len(message.submission)

@@ -1,4 +1,4 @@
-"""What may be set about a client. The defaults suit a cluster in one data centre; a test makes them smaller."""
+"""Client settings. The defaults suit a cluster within one data centre."""
 
 from __future__ import annotations
 
@@ -10,89 +10,92 @@ import attrs
 
 def _seconds(_: object, attribute: attrs.Attribute[float], value: float) -> None:
     if not isinstance(value, int | float) or isinstance(value, bool):
-        raise TypeError(f"{attribute.name} is a number of seconds, not {type(value).__name__}")
+        raise TypeError(f"{attribute.name} must be a number of seconds, not {type(value).__name__}")
     if not 0 < value <= sys.float_info.max:
-        raise ValueError(f"{attribute.name} = {value!s:.100} is no time; it is a number of seconds above 0")
+        raise ValueError(f"{attribute.name} must be a finite number of seconds above 0, not {value!s:.100}")
 
 
 def _count(first: int, last: int | None = None) -> Callable[[object, attrs.Attribute[int], int], None]:
-    """A whole number from ``first`` on, to ``last`` if there is one."""
+    """Return a validator for an integer of at least ``first`` and, if given, at most ``last``."""
 
     def check(_: object, attribute: attrs.Attribute[int], value: int) -> None:
         if not isinstance(value, int) or isinstance(value, bool):
-            raise TypeError(f"{attribute.name} is a whole number, not {type(value).__name__}")
+            raise TypeError(f"{attribute.name} must be an integer, not {type(value).__name__}")
         if value < first or (last is not None and value > last):
-            raise ValueError(f"{attribute.name} = {value}: from {first:,} to {'any' if last is None else f'{last:,}'}")
+            allowed = f"at least {first:,}" if last is None else f"from {first:,} to {last:,}"
+            raise ValueError(f"{attribute.name} must be {allowed}, not {value}")
 
     return check
 
 
-def _truth(_: object, attribute: attrs.Attribute[bool], value: bool) -> None:
+def _boolean(_: object, attribute: attrs.Attribute[bool], value: bool) -> None:
     if not isinstance(value, bool):
-        raise TypeError(f"{attribute.name} is True or False, not {type(value).__name__}")
+        raise TypeError(f"{attribute.name} must be True or False, not {type(value).__name__}")
 
 
-def _rising(first: str) -> object:
-    """Not below another field, which stands before it."""
+def _at_least(first: str) -> object:
+    """Return a validator that requires a value no smaller than the earlier field named ``first``."""
 
     def check(options: ClientOptions, attribute: attrs.Attribute[float], value: float) -> None:
         if value < getattr(options, first):
-            raise ValueError(f"{attribute.name} = {value} is below {first} = {getattr(options, first)}")
+            raise ValueError(f"{attribute.name} = {value} must not be below {first} = {getattr(options, first)}")
 
     return check
 
 
 @attrs.frozen(kw_only=True)
 class ClientOptions:
-    """Settings of one client; every one has a default.
+    """Timeouts, limits and retry delays of a client. All fields are optional, and times are in seconds.
 
-    Raises
-    ------
-    ValueError: a value can't be meant; the message names it.
+    Raises:
+        TypeError: A value has the wrong type.
+        ValueError: A value is out of range. The message names the field.
     """
 
     timeout_s: float = attrs.field(default=10.0, validator=_seconds)
-    """Deadline of a call that names none; also how long ``follow`` looks for a node that answers."""
+    """The default timeout of a call. Also the time that ``follow`` searches for a reachable node."""
     dial_timeout_s: float = attrs.field(default=0.5, validator=_seconds)
-    """A node that did not greet by then is left for another one."""
+    """The time allowed for connecting and the handshake before the client tries another node."""
 
     in_flight_commands_max: int = attrs.field(default=16_384, validator=_count(1, 65_536))
-    """Commands sent and not yet answered; more wait in the client."""
+    """The maximum number of commands that are sent but unanswered, from 1 to 65,536. Further commands are queued."""
     in_flight_bytes_max: int = attrs.field(default=8 * 2**20, validator=_count(1))
-    """The same in bytes, and as much for requests of queries; a single call may be larger."""
+    """The maximum bytes of commands in flight, and separately of queries. A single call may exceed it."""
     waiting_commands_max: int = attrs.field(default=262_144, validator=_count(1))
-    """Commands that wait to be sent; one more is refused with ``Overloaded``."""
+    """The maximum number of commands queued in the client. Further calls raise ``Overloaded``."""
     call_bytes_max: int = attrs.field(default=32 * 2**20, validator=_count(1))
-    """Commands of one ``submit_many``, together."""
+    """The maximum total bytes of the commands in one ``submit_many`` call."""
     unsent_bytes_max: int = attrs.field(default=4 * 2**20, validator=_count(1))
-    """With more than this that the socket has not taken, nothing new is sent."""
+    """The client stops sending while more than this many bytes are waiting for the socket (backpressure)."""
 
-    timing: bool = attrs.field(default=False, validator=_truth)
-    """Whether each receipt says where the time of its command went at the leader (``Receipt.timing``)."""
+    timing: bool = attrs.field(default=False, validator=_boolean)
+    """Whether receipts include the command's latency breakdown at the leader (``Receipt.timing``)."""
 
-    tracing: bool = attrs.field(default=False, validator=_truth)
-    """Whether calls are spans of OpenTelemetry (``replog[otel]``), as far as the program's sampler wants them."""
+    tracing: bool = attrs.field(default=False, validator=_boolean)
+    """Whether calls create OpenTelemetry spans, subject to the program's sampler. Requires ``replog[otel]``."""
 
     watch_interval_s: float = attrs.field(default=0.05, validator=_seconds)
-    """How often deadlines and silent nodes are looked at: a call may end this much after its deadline."""
+    """The interval for checking deadlines and node liveness. A call may time out this long after its deadline."""
     ping_after_s: float = attrs.field(default=0.15, validator=_seconds)
-    """A node that owes an answer and is silent for this long is asked whether it lives."""
-    hung_after_s: float = attrs.field(default=0.3, validator=[_seconds, _rising("ping_after_s")])  # type: ignore[list-item]
-    """One that has not answered that within the rest of this time is left for another one; one that turned out to be
-    slow may take four times as long the next time (``silence``)."""
+    """The client pings a node that has sent nothing for this long while a reply is outstanding."""
+    hung_after_s: float = attrs.field(default=0.3, validator=[_seconds, _at_least("ping_after_s")])  # type: ignore[list-item]
+    """The client switches to another node after this long without any response, including ``ping_after_s``.
+
+    If the node turns out to have been merely slow, the timeout is temporarily multiplied by 4, up to 16 times this
+    value.
+    """
     leader_patience_s: float = attrs.field(default=0.5, validator=_seconds)
-    """A node that knows no leader is left for another one after this long."""
+    """How long the client stays with a node that knows no leader before it tries another one."""
     avoid_failed_s: float = attrs.field(default=0.5, validator=_seconds)
-    """A node that just failed is not gone to for this long, unless there is no other, or all had failed."""
+    """How long the client avoids a node that failed, unless there is no other node or all nodes had failed."""
     redirects_max: int = attrs.field(default=2, validator=_count(0))
-    """Where nodes send one another the client that often, it pauses between them."""
+    """The number of consecutive redirects that the client follows immediately. It backs off before further ones."""
 
     redial_first_s: float = attrs.field(default=0.005, validator=_seconds)
-    """The first pause between connections; each is about twice as long as the one before."""
-    redial_max_s: float = attrs.field(default=0.25, validator=[_seconds, _rising("redial_first_s")])  # type: ignore[list-item]
-    """The longest they grow to."""
+    """The initial reconnect delay. It doubles after each failure, with jitter."""
+    redial_max_s: float = attrs.field(default=0.25, validator=[_seconds, _at_least("redial_first_s")])  # type: ignore[list-item]
+    """The maximum reconnect delay."""
     retry_first_s: float = attrs.field(default=0.02, validator=_seconds)
-    """The first pause before what a leader refused is sent again; they grow in the same way until something is taken.
-    """
-    retry_max_s: float = attrs.field(default=1.0, validator=[_seconds, _rising("retry_first_s")])  # type: ignore[list-item]
-    """The longest they grow to."""
+    """The initial delay before resending a request that the leader refused. It doubles until a request is accepted."""
+    retry_max_s: float = attrs.field(default=1.0, validator=[_seconds, _at_least("retry_first_s")])  # type: ignore[list-item]
+    """The maximum delay before resending a refused request."""

@@ -1,9 +1,9 @@
-"""Spans of OpenTelemetry for what a client asks, with where the time went at the leader; the extra ``replog[otel]``.
+"""OpenTelemetry spans for client calls, with child spans for the leader's latency stages. Requires ``replog[otel]``.
 
-Which traces are recorded decides the program's own sampler. One of them is named to the leader with the next group of
-commands that leaves, so that ``replog status --slow`` can name it again.
+The program's sampler decides which traces are recorded. The id of one sampled trace is sent with each batch of
+commands, so that ``replog status --slow`` can show it.
 
-Never: tell a command, an answer or the text of an error.
+Spans must not contain payloads, replies or error messages, which may be confidential.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PARTS: Final = ("queue", "log_write", "quorum", "apply")
 
 
 class TracedClient(Client):
-    """A client whose calls are spans; made by ``connect`` with ``ClientOptions(tracing=True)``."""
+    """A client that creates a span for each call. ``connect`` returns it if ``ClientOptions.tracing`` is set."""
 
     def __init__(
         self, endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
@@ -39,19 +39,19 @@ class TracedClient(Client):
         self._tracer = trace.get_tracer("replog")
 
     async def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:  # noqa: ASYNC109
-        """See ``Client.submit``."""
+        """Run ``Client.submit`` in a ``replog.submit`` span."""
         with self._span("submit") as span:
             began_ns = self._begin_trace(span)
             receipt = await super().submit(payload, timeout=timeout)
-            self._tell(span, [receipt], began_ns)
+            self._record_stages(span, [receipt], began_ns)
             return receipt
 
     async def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:  # noqa: ASYNC109
-        """See ``Client.submit_many``."""
+        """Run ``Client.submit_many`` in a ``replog.submit_many`` span."""
         with self._span("submit_many") as span:
             began_ns = self._begin_trace(span)
             receipts = await super().submit_many(payloads, timeout=timeout)
-            self._tell(span, receipts, began_ns)
+            self._record_stages(span, receipts, began_ns)
             return receipts
 
     async def read(
@@ -61,7 +61,7 @@ class TracedClient(Client):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> Answer:
-        """See ``Client.read``."""
+        """Run ``Client.read`` in a ``replog.query`` span."""
         with self._span("query") as span:
             answer = await super().read(request, consistency=consistency, timeout=timeout)
             span.set_attribute("replog.applied_through", answer.applied_through)
@@ -79,13 +79,13 @@ class TracedClient(Client):
                 raise
 
     def _begin_trace(self, span: Span) -> int:
-        """Names the trace to the leader; returns when, in nanoseconds of the wall clock."""
+        """Attach a sampled span's trace id to the next batch. Return the wall-clock start time in nanoseconds."""
         context = span.get_span_context()
         if span.is_recording() and context.trace_flags.sampled:
             self._traffic.trace(f"00-{context.trace_id:032x}-{context.span_id:016x}-01")
         return time.time_ns()
 
-    def _tell(self, span: Span, receipts: Sequence[Receipt], began_ns: int) -> None:
+    def _record_stages(self, span: Span, receipts: Sequence[Receipt], began_ns: int) -> None:
         if not span.is_recording() or not receipts:
             return
         last = receipts[-1]
@@ -98,10 +98,10 @@ class TracedClient(Client):
 
 
 def parts(timing: Timing, began_ns: int, ended_ns: int) -> dict[str, tuple[int, int]]:
-    """When each part of a call began and ended, on the caller's clock.
+    """Estimate the start and end of each of the leader's stages, in nanoseconds on the caller's clock.
 
-    The leader tells how long they took, not when: the way to it is taken to be as long as the way back. What stood in
-    the queue before this call came is not the call's.
+    The leader reports only durations, so the network delay is assumed to be equal in both directions. Queueing time
+    from before the call began is cut off.
     """
     lengths_s = (timing.queue_s, timing.log_write_s, timing.quorum_s, timing.apply_s)
     lengths_ns = [int(1e9 * seconds) for seconds in lengths_s]

@@ -1,7 +1,7 @@
-"""What a client asks of the event loop that it lives in: to park a caller cheaply, and to run beside the program.
+"""Adapters for trio and asyncio that suspend and wake callers cheaply, and run the client's background task.
 
-A client's callers are woken hundreds at a time by one frame of replies, so waking one must cost next to nothing: on
-trio a parked task is rescheduled, on asyncio a future is set. An ``anyio.Event`` a caller would cost twice as much.
+One frame of replies wakes hundreds of callers, so waking must be fast. On trio the task is rescheduled directly, and on
+asyncio a future is resolved. An ``anyio.Event`` per caller would cost twice as much.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from replog.errors import leaves
 
 from .call import Call
 
-_ELSEWHERE = (
-    "this client lives in another event loop or thread, and can be used only there: make one where it is used, or take "
-    "replog.blocking, whose client serves any thread"
+_WRONG_LOOP = (
+    "this client belongs to another event loop or thread: create a client where it is used, or use replog.blocking, "
+    "which is thread-safe"
 )
 
 
 class Parked:
-    """Base of whatever a task waits for; ``waiter`` is who waits, or None."""
+    """An object that one task can wait on. ``waiter`` is the trio task or asyncio future, or None."""
 
     __slots__ = ("waiter",)
 
@@ -35,13 +35,15 @@ class Parked:
         self.waiter: Any = None
 
     def leave(self, _raise_cancel: object = None) -> trio.lowlevel.Abort:
-        """The waiting task was cancelled. In trio's form, so that no wait needs a closure of its own."""
+        """Handle cancellation of the waiting task. This has the signature of trio's abort callback, to avoid a closure
+        per wait.
+        """
         self.waiter = None
         return trio.lowlevel.Abort.SUCCEEDED
 
 
 class ParkedCall(Call):
-    """A call that a task waits for: ``Parked``, of a class that knows of no event loop."""
+    """A ``Call`` that a task can wait on. It adds the interface of ``Parked``, so that ``Call`` needs no event loop."""
 
     __slots__ = ("waiter",)
 
@@ -52,34 +54,35 @@ class ParkedCall(Call):
 
 
 class Loop(Protocol):
-    """One event loop."""
+    """The operations that a client needs from its event loop."""
 
     def check(self) -> None:
-        """Raises ``RuntimeError`` in any other event loop or thread."""
+        """Raise ``RuntimeError`` if called from another event loop or thread."""
 
     def now_s(self) -> float:
-        """Its clock, monotonic seconds; for each call, so without finding out anew which loop runs."""
+        """Return the loop's monotonic time in seconds, without the cost of detecting the running loop."""
 
     def park(self, parked: Parked | ParkedCall) -> Awaitable[None]:
-        """Wait until ``wake(parked)``. A cancelled task stops waiting; a later wake finds nobody.
+        """Suspend the current task until ``wake(parked)``. If the task is cancelled, a later ``wake`` does nothing.
 
-        To be awaited at once, by the task that called it.
+        The calling task must await the result immediately.
         """
 
     def wake(self, parked: Any) -> None:
-        """Let the task that waits for what was parked go on, if one waits."""
+        """Resume the task that is waiting on ``parked``, if there is one."""
 
     def beside(
         self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]
     ) -> AbstractAsyncContextManager[None]:
-        """Run beside the program's block; after it ``leave``, then cancel ``run``, which raises nothing of its own.
+        """Return a context manager that runs ``run`` in the background. On exit it awaits ``leave``, then cancels
+        ``run``.
 
-        What the block raises comes out as it is.
+        ``run`` must not raise. An exception from the block propagates unchanged.
         """
 
 
 class TrioLoop:
-    """See ``Loop``."""
+    """The ``Loop`` implementation for trio."""
 
     def __init__(self) -> None:
         self._token = trio.lowlevel.current_trio_token()
@@ -91,11 +94,11 @@ class TrioLoop:
         except RuntimeError:
             token = None
         if token is not self._token:
-            raise RuntimeError(_ELSEWHERE)
+            raise RuntimeError(_WRONG_LOOP)
 
     @trio.lowlevel.enable_ki_protection
     async def park(self, parked: Parked | ParkedCall) -> None:
-        """Ctrl-C between these two lines would leave a task to be woken that is gone, and that ends all of trio."""
+        """Suspend the current task. Ctrl-C is deferred, because waking a task that never slept would crash trio."""
         parked.waiter = trio.lowlevel.current_task()
         await trio.lowlevel.wait_task_rescheduled(parked.leave)
 
@@ -111,13 +114,13 @@ class TrioLoop:
     ) -> AsyncIterator[None]:
         failure: BaseException | None = None
         interruption: BaseException | None = None
-        life = trio.CancelScope(shield=True)  # a block that is cancelled may still have calls to make, under a shield
+        scope = trio.CancelScope(shield=True)  # A cancelled block may still make calls from a shielded scope.
 
         async def run_interruptibly() -> None:
-            """Ctrl-C may strike any task, and is the program's matter."""
+            """Run the background task, and forward ``KeyboardInterrupt`` and ``SystemExit`` to the program's block."""
             nonlocal interruption
             try:
-                with life:
+                with scope:
                     await run()
             except* (KeyboardInterrupt, SystemExit) as group:
                 interruption = next(leaves(group))
@@ -133,8 +136,8 @@ class TrioLoop:
                 try:
                     await leave()
                 finally:
-                    life.cancel()
-        except BaseException:  # only a cancellation, which the block has heard of if it raised
+                    scope.cancel()
+        except BaseException:  # This can only be a cancellation. The block's own exception takes precedence.
             if failure is None:
                 raise
         failure = interruption or failure
@@ -143,7 +146,7 @@ class TrioLoop:
 
 
 class AsyncioLoop:
-    """See ``Loop``."""
+    """The ``Loop`` implementation for asyncio."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -155,7 +158,7 @@ class AsyncioLoop:
         except RuntimeError:
             loop = None
         if loop is not self._loop:
-            raise RuntimeError(_ELSEWHERE)
+            raise RuntimeError(_WRONG_LOOP)
 
     async def park(self, parked: Parked | ParkedCall) -> None:
         future = self._loop.create_future()
@@ -174,11 +177,13 @@ class AsyncioLoop:
     def beside(
         self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]
     ) -> AbstractAsyncContextManager[None]:
-        return _BesideTask(run, leave)
+        return _BackgroundTask(run, leave)
 
 
-class _BesideTask(AbstractAsyncContextManager[None]):
-    """See ``Loop.beside``. No generator, as what ``connect`` gives."""
+class _BackgroundTask(AbstractAsyncContextManager[None]):
+    """Implements ``Loop.beside`` for asyncio. It is a class because asyncio closes async generators concurrently at
+    shutdown.
+    """
 
     def __init__(self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]) -> None:
         self._run = run
@@ -186,11 +191,13 @@ class _BesideTask(AbstractAsyncContextManager[None]):
 
     async def __aenter__(self) -> None:
         self._process = os.getpid()
-        self._task = asyncio.ensure_future(self._run())  # of its own: the block is in no scope but the program's
+        # No task group, so that the block is not inside a cancel scope of the client.
+        self._task = asyncio.ensure_future(self._run())
 
     async def __aexit__(self, *_: object) -> None:
-        if os.getpid() == self._process:  # in a forked child no loop runs, and the client is the parent's
-            with anyio.CancelScope(shield=True):  # which does not keep off asyncio's own cancellation
+        if os.getpid() == self._process:  # In a forked child no loop is running, and the client belongs to the parent.
+            # The shield does not block native asyncio cancellation, hence the ``finally``.
+            with anyio.CancelScope(shield=True):
                 try:
                     await self._leave()
                 finally:
@@ -199,5 +206,5 @@ class _BesideTask(AbstractAsyncContextManager[None]):
 
 
 def current_loop() -> Loop:
-    """The running event loop."""
+    """Return the adapter for the running event loop."""
     return TrioLoop() if sniffio.current_async_library() == "trio" else AsyncioLoop()

@@ -56,7 +56,8 @@ def test_every_ending_is_on_the_page() -> None:
     }
     before = {ConfigError}
     known = {name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, ReplogError)}
-    assert set(re.findall(r"`(\w+)`", page)) & known == {kind.__name__ for kind in raised | before}
+    named = set(re.findall(r"`(\w+)`", page)) & known
+    assert {getattr(errors, name) for name in named} == raised | before  # The page may use a class's alias.
     faces = [Client, *(getattr(Client, name) for name in dir(Client) if not name.startswith("_"))]
     docstrings = "".join(face.__doc__ or "" for face in faces)
     assert all(kind.__name__ in docstrings for kind in raised)

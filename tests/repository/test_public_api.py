@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib.metadata
 import inspect
 import subprocess
 import sys
@@ -56,8 +57,7 @@ def _told(name: str) -> str:
     function, told = CALLABLES[name]
     text = f"{function.__doc__ or ''}\n{told}"
     for other in CALLABLES:
-        short = other.rpartition(".")[2]
-        if any(words in text for words in (f"ee ``{other}``", f"ee ``replog.{other}``", f"What ``{short}`` raises")):
+        if any(words in text for words in (f"ee ``{other}``", f"ee ``replog.{other}``")):
             text += CALLABLES[other][0].__doc__ or ""
     return text
 
@@ -71,6 +71,38 @@ def test_everything_listed_is_there() -> None:
         assert getattr(replog, name) is not None, name
     with pytest.raises(AttributeError, match="module 'replog' has no attribute 'nothing'"):
         _ = replog.nothing
+
+
+@pytest.mark.parametrize(
+    ("modules", "name", "alias"),
+    [
+        (["replog", "replog.errors"], "SetBack", "DiskRolledBack"),
+        (["replog", "replog.errors"], "Damaged", "DataCorrupted"),
+        (["replog", "replog.errors"], "NotAllowed", "PermissionDenied"),
+        (["replog.errors"], "Lacking", "ResourceExhausted"),
+        (["replog", "replog.client"], "Answer", "QueryResult"),
+        (["replog", "replog.client"], "ask_status", "get_node_status"),
+        (["replog", "replog.client"], "ask_query", "query_node"),
+        (["replog", "replog.client"], "ask_transfer", "request_leader_transfer"),
+        (["replog.client"], "ask_cluster", "get_cluster_status"),
+        (["replog.ports"], "held", "reserve_port"),
+        (["replog.command_start"], "pass_over", "ignore_signal"),
+        (["replog.command_start"], "end_at_once", "exit_on_signal"),
+        (["replog.command_start"], "look_here_last", "move_cwd_to_end_of_path"),
+    ],
+)
+def test_an_alias_is_the_original_object(modules: list[str], name: str, alias: str) -> None:
+    """The original name remains ``__name__``, because logs and JSON output show it."""
+    for module in map(importlib.import_module, modules):
+        assert getattr(module, alias) is getattr(module, name)
+        assert getattr(module, alias).__name__ == name
+
+
+def test_is_transient_reads_and_writes_may_pass() -> None:
+    error = replog.Unavailable("")
+    assert [error.is_transient, error.passing().is_transient] == [False, True]
+    error.is_transient = False
+    assert not error.may_pass
 
 
 def test_a_function_is_there_though_its_module_has_the_same_name() -> None:
@@ -114,8 +146,6 @@ def test_the_typed_program_uses_every_name() -> None:
 
 def test_the_version_is_that_of_what_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A tree that was never installed says so; asking ends nothing."""
-    import importlib.metadata
-
     assert replog.__version__ == importlib.metadata.version("replog")
     monkeypatch.setattr(sys, "path", [])
     assert replog.__version__ == "unknown"

@@ -1,10 +1,9 @@
-"""What a cluster's nodes said about themselves, judged: is it healthy, what still works, what to do next.
+"""Evaluate the nodes' reports: whether the cluster is healthy, what still works, and what the operator should do.
 
-Pure: a list of ``MemberReport`` in, one ``ClusterReport`` out. It never says "healthy" while a voter or a link between
-two nodes is missing: such a cluster may be one failure away from standing still. What may fail is computed over who
-hears whom (``reachability``).
-
-Whether replicas that stand at the same slot have the same state, and which of them is the odd one.
+``judge`` is a pure function from ``MemberReport`` values to a ``ClusterReport``. The verdict is never "healthy" while a
+voter is down or a connection between two nodes is broken, because one more failure might stop the cluster.
+``quorum_analysis`` computes the fault tolerance. Replicas at the same slot are also compared by digest, to detect
+divergence.
 """
 
 from __future__ import annotations
@@ -26,11 +25,10 @@ from .quorum_analysis import own_cluster as own_cluster
 
 
 def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
-    """A sentence for each slot at which replicas differ.
+    """Return a message for each slot at which the replicas' state digests differ.
 
-    Parameters
-    ----------
-    standing: node, slot and digest of each.
+    Args:
+        standing: The node name, applied slot and digest of each replica.
     """
     found: dict[int, dict[str, list[str]]] = {}
     for node, slot, digest in standing:
@@ -39,9 +37,9 @@ def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
 
 
 def agreeing(standing: Sequence[tuple[str, int, str]]) -> tuple[int, int]:
-    """How many replicas are seen to have one state, and how many may have.
+    """Return the number of replicas known to share one state, and the number that possibly do.
 
-    Who stands at another slot than the others can't be compared with them, and may have the state of any.
+    Replicas at different slots cannot be compared, so they count as possibly agreeing.
     """
     at_slots: dict[int, Counter[str]] = {}
     for _node, slot, digest in standing:
@@ -55,27 +53,26 @@ def _difference(slot: int, groups: list[list[str]]) -> str:
     *others, most = sorted(groups, key=len)
     if len(most) == len(others[-1]):
         return f"{' and '.join(sorted(group[0] for group in groups))} have different states at slot {slot:,}"
-    odd = sorted(node for group in others for node in group)
-    verb = "has" if len(odd) == 1 else "have"
-    return f"{' and '.join(odd)} {verb} another state than {' and '.join(sorted(most))} at slot {slot:,}"
+    divergent = sorted(node for group in others for node in group)
+    verb = "has" if len(divergent) == 1 else "have"
+    return f"{' and '.join(divergent)} {verb} another state than {' and '.join(sorted(most))} at slot {slot:,}"
 
 
 Verdict = Literal["healthy", "degraded", "contradicted", "no_quorum", "hidden", "refused"]
 
 LAG_SLOTS_MAX = 10_000
-"""A node this far behind the leader is named in the verdict: catching up, or too slow for the load."""
+"""A voter that lags by more slots than this is named in the summary. It is catching up or too slow for the load."""
 
 
 @attrs.frozen(kw_only=True)
 class MembersReport:
-    """Who belongs, as the newest log says it that was heard of.
+    """The newest membership that any node reported.
 
-    Parameters
-    ----------
-    version: counts changes, from 1; 0: nobody said it.
-    next_node: the lowest name that no member ever had.
-    removed: names that belonged once.
-    may_wipe_removed: those may be stopped and wiped (M9).
+    Attributes:
+        version: The membership version, starting at 1; 0 if no node reported one.
+        next_node: The lowest node name that was never used.
+        removed: The names of former members.
+        may_wipe_removed: Whether the removed nodes can safely be stopped and wiped (M9).
     """
 
     version: int = 0
@@ -88,12 +85,7 @@ class MembersReport:
 
 @attrs.frozen(kw_only=True)
 class SavedReport:
-    """What of a cluster is kept outside it, as far as any node was told, and what it was restored from itself.
-
-    Parameters
-    ----------
-    backup_time_ms, archived_through, restored_from: as ``NodeStatus`` has them.
-    """
+    """The cluster's latest backup, archive progress and restore origin. The fields are those of ``NodeStatus``."""
 
     backup_time_ms: int = 0
     archived_through: int = 0
@@ -102,17 +94,16 @@ class SavedReport:
 
 @attrs.frozen(kw_only=True)
 class ClusterReport:
-    """The verdict with its reasons; field names are those of ``replog status --json``.
+    """The cluster's health verdict with its reasons. The field names are keys of ``replog status --json``.
 
-    Parameters
-    ----------
-    summary: the verdict as a sentence: what is missing and what still works.
-    can_write: a leader is there that applies what is chosen, and a quorum follows it, as far as it is seen from here.
-    failures_survived: how many voters may fail, whichever, before writes stop; -1: they stand still.
-    gaps: pairs of nodes that are up and do not hear each other.
-    next_steps: what a person should do; empty when nothing.
-    membership: who belongs.
-    saved: what is kept of it elsewhere.
+    Attributes:
+        summary: One sentence on what is missing and what still works.
+        can_write: Whether a quorum is seen to follow a leader that is applying committed slots.
+        failures_survived: How many arbitrary voters can fail before writes stop; -1 if there is no quorum.
+        gaps: The broken connections between nodes that are up.
+        next_steps: Advice for the operator; empty if no action is needed.
+        membership: The newest reported membership.
+        saved: Backup and archive progress.
     """
 
     cluster_id: str
@@ -135,21 +126,20 @@ def judge(
     cluster_id: str = "",
     membership: MembersReport = MembersReport(),
 ) -> ClusterReport:
-    """Judge a cluster by what its nodes said.
+    """Evaluate the cluster's health from the reports of its nodes.
 
-    Parameters
-    ----------
-    members: every known member, up or not, once each.
-    voter_count: voters of the newest membership that any node reported, or the number of endpoints asked.
-    cluster_id: which cluster is meant; empty: the one that most of them belong to.
-    membership: who belongs.
+    Args:
+        members: One report for every known member, whether up or down.
+        voter_count: The number of voters in the newest reported membership, or else the number of endpoints polled.
+        cluster_id: The cluster to evaluate. If empty, the one that most nodes belong to.
+        membership: The newest reported membership.
     """
     standing = prospects_of(members, voter_count, cluster_id or own_cluster([member.cluster_id for member in members]))
-    doubts, troubles = [*_doubts(standing.members), *_rival_histories(standing)], _troubles(standing)
+    contradictions, problems = [*_contradictions(standing.members), *_rival_histories(standing)], _problems(standing)
     return ClusterReport(
         cluster_id=next((member.cluster_id for member in standing.members if member.cluster_id), ""),
-        verdict=_verdict(standing, doubts, troubles),
-        summary=_summary(standing, doubts, troubles),
+        verdict=_verdict(standing, contradictions, problems),
+        summary=_summary(standing, contradictions, problems),
         can_write=standing.can_write,
         failures_survived=standing.spare,
         leader=standing.leader.node if standing.leader else None,
@@ -160,10 +150,14 @@ def judge(
     )
 
 
-def _doubts(members: Sequence[MemberReport]) -> list[str]:
-    """Nodes whose states differ while no majority holds one of them: nobody can say whose answers are right."""
-    torn = [member.node for member in members if member.is_contradicted]
-    return [f"{' and '.join(torn)} can't say whose state is right: no answer can be trusted"] if torn else []
+def _contradictions(members: Sequence[MemberReport]) -> list[str]:
+    """Return a message if some nodes' states differ and no majority shares one, so that no reply can be trusted."""
+    contradicted = [member.node for member in members if member.is_contradicted]
+    return (
+        [f"{' and '.join(contradicted)} can't say whose state is right: no answer can be trusted"]
+        if contradicted
+        else []
+    )
 
 
 def _rival_histories(standing: QuorumAnalysis) -> list[str]:
@@ -196,21 +190,23 @@ def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
     ]
 
 
-def _verdict(standing: QuorumAnalysis, doubts: list[str], troubles: list[str]) -> Verdict:
+def _verdict(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> Verdict:
     if standing.spare < 0:
         if not standing.is_hidden:
             return "no_quorum"
         return "refused" if standing.refusing else "hidden"
-    if doubts:
+    if contradictions:
         return "contradicted"
     is_whole = standing.can_write and standing.up == standing.total
-    return "healthy" if is_whole and not troubles else "degraded"
+    return "healthy" if is_whole and not problems else "degraded"
 
 
-def _summary(standing: QuorumAnalysis, doubts: list[str], troubles: list[str]) -> str:
+def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> str:
+    if _is_unreachable(standing):
+        return "no endpoint is reachable"
     if standing.is_hidden:
         whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} can't be asked from here"
-        return f"{whole}, {_word(standing) or 'so nobody can say whether writes work'}"
+        return f"{whole}, {_reported_leader(standing) or 'so nobody can say whether writes work'}"
     is_whole = not any(map(standing.is_heard, standing.members))
     voters = f"{standing.up} of {standing.total} {_plural(standing.total, 'voter')} {'up' if is_whole else 'reached'}"
     if standing.spare < 0:
@@ -225,13 +221,22 @@ def _summary(standing: QuorumAnalysis, doubts: list[str], troubles: list[str]) -
             why for member in standing.members if member.is_left_behind and (why := _why_late(member, standing.members))
         ]
         waiting = [f"{member.node} waits for its disk" for member in standing.members if _is_stalled(member)]
-        return ", ".join([f"{voters}, {needed}: {stopped}", *waiting, *doubts, *late, *cut, *_strangers(standing)])
-    parts = [voters, _what_works(standing), _what_is_left(standing) if is_whole and standing.can_write else ""]
-    return ", ".join([*(part for part in parts if part), *doubts, *troubles])
+        return ", ".join(
+            [f"{voters}, {needed}: {stopped}", *waiting, *contradictions, *late, *cut, *_other_clusters(standing)]
+        )
+    parts = [voters, _what_works(standing), _fault_tolerance(standing) if is_whole and standing.can_write else ""]
+    return ", ".join([*(part for part in parts if part), *contradictions, *problems])
 
 
-def _word(standing: QuorumAnalysis) -> str:
-    """Who leads as members say, where no quorum is seen that follows it."""
+def _is_unreachable(standing: QuorumAnalysis) -> bool:
+    """Return whether no node answered at all. The number of voters is then unknown, so the summary must not give it."""
+    return not standing.strangers and all(
+        member.node == UNNAMED and not (member.up or member.is_refusing) for member in standing.members
+    )
+
+
+def _reported_leader(standing: QuorumAnalysis) -> str:
+    """Describe the leader that the reachable nodes report, for use when no quorum is visible."""
     leader, says = standing.word
     whose = " and ".join("its own" if node == leader else f"{node}'s" for node in says)
     return f"{leader} leads, by {whose} word" if leader else ""
@@ -240,7 +245,7 @@ def _word(standing: QuorumAnalysis) -> str:
 def _what_works(standing: QuorumAnalysis) -> str:
     leader = standing.leader
     if leader is None:
-        word = _word(standing)
+        word = _reported_leader(standing)
         return f"{word}, and can't be reached from here" if word else "electing a leader, writes wait"
     if standing.followers < standing.quorum:
         return f"{leader.node} leads, but {standing.followers} of {standing.quorum} needed follow it: writes wait"
@@ -251,7 +256,7 @@ def _what_works(standing: QuorumAnalysis) -> str:
     return f"{leader.node} leads, writes OK"
 
 
-def _what_is_left(standing: QuorumAnalysis) -> str:
+def _fault_tolerance(standing: QuorumAnalysis) -> str:
     if standing.total == 1:
         return "a lone voter survives no failure"
     if standing.spare == 0:
@@ -269,8 +274,8 @@ def _what_is_full(member: MemberReport) -> str:
     return "log has reached `[log] bytes_max`" if member.is_quota_full else "disk is full"
 
 
-def _troubles(standing: QuorumAnalysis) -> list[str]:
-    """What keeps a cluster whose voters are all up from being healthy."""
+def _problems(standing: QuorumAnalysis) -> list[str]:
+    """Return the problems, other than down voters, that make the cluster degraded."""
     members = standing.members
     up = [member for member in members if member.up]
     silent = [f"{member.node} does not vote" for member in up if member.is_voter and not member.is_voting]
@@ -286,14 +291,16 @@ def _troubles(standing: QuorumAnalysis) -> list[str]:
         if not member.up and _is_learner(member) and not standing.is_heard(member)
     ]
     clocks = [f"{member.node}: {member.problem}" for member in up if not member.is_clock_right]
-    lost = [*(what for what, _ in _lost_links(standing)), *_astray(standing)]
-    nobodies = [f"{address} is no member's address" for address in _nobodies(members) if not _away(members)]
-    others = [*_divergences(up), *clocks, *_strangers(standing), *nobodies]
+    lost = [*(what for what, _ in _lost_links(standing)), *_not_following(standing)]
+    unknown = [
+        f"{address} is no member's address" for address in _unknown_addresses(members) if not _down_members(members)
+    ]
+    others = [*_divergences(up), *clocks, *_other_clusters(standing), *unknown]
     return [*silent, *lost, *late, *full, *learners, *others]
 
 
 def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
-    """A newcomer is far behind until it has the state: that is no trouble as long as it moves."""
+    """Describe a member's lag if it is a problem. A new learner may lag far behind as long as it makes progress."""
     lag = lag_of(member, members)
     if member.is_left_behind and member.is_voter:
         return f"{member.node} is too far behind to vote ({lag:,} {_plural(lag, 'slot')})"
@@ -302,8 +309,10 @@ def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
     return f"{member.node} is {lag:,} slots behind" if lag > LAG_SLOTS_MAX and member.is_voter else ""
 
 
-def _astray(standing: QuorumAnalysis) -> Iterator[str]:
-    """Members that hear the leader, and follow somebody else or nobody; one that is sent a state hears it late."""
+def _not_following(standing: QuorumAnalysis) -> Iterator[str]:
+    """Yield a message for each member that is connected to the leader but does not follow it. A snapshot transfer
+    excuses that.
+    """
     leader = standing.leader
     if leader is None:
         return
@@ -315,7 +324,7 @@ def _astray(standing: QuorumAnalysis) -> Iterator[str]:
 
 
 def _lost_links(standing: QuorumAnalysis) -> Iterator[tuple[str, str]]:
-    """Who does not hear whom, and why: a node that lacks all its links by itself, the others pair by pair."""
+    """Yield a description and the reasons for each broken connection. A fully isolated node is reported once."""
     up = [member.node for member in standing.members if member.up]
     lost = standing.reach.gaps
     cut_off = [node for node in up if sum(gap.concerns(node) for gap in lost) == len(up) - 1 > 1]
@@ -330,17 +339,17 @@ def _lost_links(standing: QuorumAnalysis) -> Iterator[tuple[str, str]]:
 
 
 def _reasons(lost: Sequence[Gap]) -> str:
-    """Each reason once."""
+    """Join the distinct reasons for these broken connections."""
     return "; ".join(dict.fromkeys(why.rstrip(".") for gap in lost for why in gap.deaf.values()))
 
 
 def _divergences(up: Sequence[MemberReport]) -> list[str]:
-    """Nodes that stand at the same slot must have the same digest."""
+    """Return a message for each slot at which nodes have different state digests."""
     return differences(_states(up))
 
 
 def _states(up: Sequence[MemberReport]) -> list[tuple[str, int, str]]:
-    """Node, slot and digest of each that keeps a state."""
+    """Return the name, applied slot and digest of each node that stores a state."""
     return [
         (member.node, member.applied_through, member.digest)
         for member in up
@@ -348,24 +357,24 @@ def _states(up: Sequence[MemberReport]) -> list[tuple[str, int, str]]:
     ]
 
 
-def _what_becomes_of_the_odd(standing: QuorumAnalysis) -> str:
-    """A node ends over its state only if a quorum holds another one."""
+def _divergence_advice(standing: QuorumAnalysis) -> str:
+    """Explain whether the divergent node will exit by itself. That requires a quorum with another state."""
     seen, possible = agreeing(_states([member for member in standing.members if member.up and member.is_voter]))
     if seen >= standing.quorum:
-        return "the odd node ends when it is compared next"
+        return "the divergent node exits at the next state comparison"
     if possible >= standing.quorum:
         return (
-            "whether a majority agrees can't be seen while they stand at different slots; if one does, the odd node "
-            "ends when it is compared next. Look again"
+            "the nodes are at different slots, so it is unknown whether a majority agrees; if one does, the divergent "
+            "node exits at the next state comparison. Check again"
         )
     return (
-        "no majority is seen to agree, and without one no node ends by itself. Start the voters that are down and look "
-        'again; if it stays so, let clients wait and see "the replicas contradict each other" there'
+        "no majority is seen to agree, so no node exits by itself. Start the voters that are down and check again; "
+        'if nothing changes, pause the clients and see "the replicas contradict each other" there'
     )
 
 
-def _strangers(standing: QuorumAnalysis) -> list[str]:
-    """Nodes of other clusters; they are no help to this one, whatever they are called."""
+def _other_clusters(standing: QuorumAnalysis) -> list[str]:
+    """Return a message if nodes of other clusters answered. They do not count towards this cluster's quorum."""
     if not standing.strangers:
         return []
     clusters = 1 + len({member.cluster_id for member in standing.strangers})
@@ -377,53 +386,53 @@ def _is_learner(member: MemberReport) -> bool:
     return not member.is_voter and member.node != UNNAMED
 
 
-def _nobodies(members: Sequence[MemberReport]) -> list[str]:
-    """Addresses that do not answer and that the nodes that do answer do not know."""
+def _unknown_addresses(members: Sequence[MemberReport]) -> list[str]:
+    """Return the unresponsive addresses that no responding node lists as a member. Empty if no node responded."""
     unnamed = [member.address for member in members if member.node == UNNAMED]
     return unnamed if len(unnamed) < len(members) else []
 
 
-def _away(members: Sequence[MemberReport]) -> list[str]:
-    """Members that do not answer: an address that the others do not know may be theirs, by another name."""
+def _down_members(members: Sequence[MemberReport]) -> list[str]:
+    """Return the names of the members that are down. An unknown address may be an alias of one of them."""
     return [member.node for member in members if not member.up and member.node != UNNAMED]
 
 
 def lag_of(member: MemberReport, members: Sequence[MemberReport]) -> int:
-    """Slots between what is known chosen anywhere and what this node has applied."""
+    """Return how many slots ``member`` has yet to apply, relative to the highest slot committed in its cluster."""
     own = (other for other in members if other.cluster_id == member.cluster_id)
     newest = max((other.chosen_through or 0 for other in own), default=0)
     return max(0, newest - (member.applied_through or 0))
 
 
-def _silent(standing: QuorumAnalysis) -> list[MemberReport]:
-    """Of whom nothing is heard from here, nor by any other member."""
-    nobodies = _nobodies(standing.members)
+def _unresponsive(standing: QuorumAnalysis) -> list[MemberReport]:
+    """Return the members that neither this client nor any peer can reach."""
+    unknown = _unknown_addresses(standing.members)
     return [
         member
         for member in standing.members
-        if not (member.up or member.is_refusing or standing.is_heard(member) or member.address in nobodies)
+        if not (member.up or member.is_refusing or standing.is_heard(member) or member.address in unknown)
     ]
 
 
 def _next_steps(standing: QuorumAnalysis) -> list[str]:
     members = standing.members
-    silent = _silent(standing)
+    silent = _unresponsive(standing)
     hanging = [_label(member) for member in silent if member.problem == HANGS]
     gone = [member for member in silent if member.problem != HANGS]
     down = [member for member in gone if not _is_learner(member)]
     unstarted = [member for member in gone if _is_learner(member)]
     steps = [*_refusals(members)]
-    if _doubts(members):
+    if _contradictions(members):
         steps.append(
-            "let clients wait, keep every data directory, "
+            "pause the clients, keep every data directory, "
             'and see "the replicas contradict each other" in docs/OPERATING.md.'
         )
     elif _divergences([member for member in members if member.up]):
-        steps.append(f'see "a replica diverged" in docs/OPERATING.md: {_what_becomes_of_the_odd(standing)}.')
+        steps.append(f'see "a replica diverged" in docs/OPERATING.md: {_divergence_advice(standing)}.')
     if len(silent) == len(members):
         steps.append(
-            "nobody answered: check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they run, "
-            "the way there may be slow: give them a longer --timeout."
+            "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, the "
+            "network may be slow: use a longer --timeout."
         )
     elif down:
         steps.append(
@@ -432,15 +441,15 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
         )
     if hanging:
         steps.append(
-            f"{', '.join(hanging)} {HANGS}: the process hangs, or its disk. Look at that disk and at the end of the "
-            'log before anything is replaced; see "a node is down" in docs/OPERATING.md.'
+            f"{', '.join(hanging)} {HANGS}: the process or its disk hangs. Check that disk and the end of the node's "
+            'log before replacing anything; see "a node is down" in docs/OPERATING.md.'
         )
-    steps += _ways(members)
+    steps += _route_steps(members)
     steps += [f"start {member.node}, or remove it: `replog member remove {member.node}`." for member in unstarted]
     for member in members:
         if member.up and not member.is_voting and member.is_voter:
             why = member.problem or "its disk is not trusted"
-            steps.append(f"{member.node} keeps silent: {why}; {standing.way_back(member)}.")
+            steps.append(f"{member.node} has stopped voting: {why}; {standing.way_back(member)}.")
     steps += [f'{what}: {why}; see "a link is missing" in docs/OPERATING.md.' for what, why in _lost_links(standing)]
     if not all(member.is_clock_right for member in members):
         steps.append('set the clocks right (chrony, ntpd) and see "a clock is wrong" in docs/OPERATING.md.')
@@ -459,24 +468,24 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
 
 
 def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
-    """Where addresses that were asked are none of this cluster's."""
-    if nobodies := " and ".join(_nobodies(standing.members)):
-        away = " or ".join(_away(standing.members))
+    """Yield advice about polled addresses that do not belong to this cluster."""
+    if unknown := " and ".join(_unknown_addresses(standing.members)):
+        away = " or ".join(_down_members(standing.members))
         yield (
-            f"{f'unless {away} is there: ' * bool(away)}take {nobodies} out of the endpoints (--endpoints, "
+            f"{f'unless {away} is there: ' * bool(away)}take {unknown} out of the endpoints (--endpoints, "
             "REPLOG_ENDPOINTS), or let nodes join there (`replog join`)."
         )
     if standing.strangers:
-        yield "ask the endpoints of one cluster only; if they are, an address among the members is wrong."
+        yield "specify the endpoints of one cluster only; if you did, a member's address is wrong."
 
 
 def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Iterator[str]:
-    """Where a disk is full or hangs, or a log or a process has reached what it may take."""
+    """Yield advice about full or stalled disks, exhausted log quotas and exhausted address space."""
     members = standing.members
     if standing.spare < 0 and (stalled := [member.node for member in members if _is_stalled(member)]):
-        yield f"look at the disk of {' and '.join(stalled)}: when it goes on, so does the cluster."
+        yield f"check the disk of {' and '.join(stalled)}: the cluster resumes when that disk responds."
     if any(member.is_storage_full and not (member.is_quota_full or member.is_address_space_full) for member in members):
-        yield "make room on the disk; the node goes on by itself then."
+        yield "free some disk space; the node then resumes by itself."
     back = f"bring back {' and '.join(map(_label, silent))}, which the log may be kept for, or " if silent else ""
     for member in members:
         if member.is_address_space_full:
@@ -486,21 +495,21 @@ def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Ite
 
 
 def _refusals(members: Sequence[MemberReport]) -> Iterator[str]:
-    """Each reason once, and whole: the table has no room for it."""
+    """Yield the full text of each distinct reason why nodes reject this client. The status table truncates it."""
     refusing = [member for member in members if member.is_refusing]
     for why in dict.fromkeys(member.problem for member in refusing):
         who = " and ".join(_label(member) for member in refusing if member.problem == why)
         yield f'{who} can\'t be asked: {why.rstrip(".")}; see "whoever asks is refused" in docs/OPERATING.md.'
 
 
-def _ways(members: Sequence[MemberReport]) -> Iterator[str]:
-    """Members that run, and that only whoever asks from here does not reach."""
+def _route_steps(members: Sequence[MemberReport]) -> Iterator[str]:
+    """Yield advice about members that their peers can reach but this client cannot."""
     for member in members:
         if not member.is_refusing and (others := hearers(member, members)):
             yield (
                 f"{member.node} runs, since {' and '.join(others)} hear{'s' * (len(others) == 1)} it, and can't "
-                f"be reached from here ({member.problem}): look at the way from this machine to {member.address}; if "
-                f"the node is elsewhere by now, `replog member set-address {member.node}=HOST:PORT`."
+                f"be reached from here ({member.problem}): check the network from this machine to {member.address}; "
+                f"if the node has moved, run `replog member set-address {member.node}=HOST:PORT`."
             )
 
 

@@ -1,7 +1,4 @@
-"""One node of a cluster as it was seen from outside.
-
-Never: judge it.
-"""
+"""The observed facts about one node. ``cluster_report`` evaluates them."""
 
 from __future__ import annotations
 
@@ -10,46 +7,46 @@ from collections.abc import Mapping
 import attrs
 
 UNNAMED = "?"
-"""An endpoint that did not answer, and that nobody else named."""
+"""The node name shown for an endpoint that did not answer and that no other node lists as a member."""
 
 
 @attrs.frozen(kw_only=True)
 class MemberReport:
-    """One node as it was seen from here.
+    """One node's row in the cluster status. The field names are keys of ``replog status --json``.
 
-    Parameters
-    ----------
-    node: its name, ``n1``; ``?`` if it could not say and nobody else named it.
-    address: where it was asked.
-    up: whether it answered, and from the directory that the others know: one that was formatted anew is none of its.
-    role: ``leader``, ``candidate``, ``follower``, ``learner`` or ``witness``; empty if it is not up.
-    ballot: the ballot it follows, as text.
-    leader: whom it follows, by name.
-    digest: running digest of the state at ``applied_through``, in hex.
-    is_quota_full: what has no room is its log, by `[log] bytes_max`, and not its disk.
-    is_address_space_full: what has no room is its process, for a larger map of its state, and not its disk.
-    is_voting: a voter that keeps silent because it can't trust its disk has False (P9, P10).
-    is_doubted: it may have forgotten what others heard from it, and hears nobody until that is settled (P9).
-    is_left_behind: it can't vote for anything new until it has caught up.
-    is_contradicted: its state differs from other voters', and no majority is known to hold it.
-    problem: why it is not fully at work, in a few words; empty if it is.
-    cluster_id: in hex.
-    links: of each other member why it does not hear that, empty if it does; empty altogether if it did not say.
-    is_stuck: it is behind, and has applied nothing between two looks.
-    is_clock_right: its clock is near a quorum's.
-    clock_offset_ms: how far its clock is ahead of a quorum's.
-    log_time_ahead_ms: how far log time is ahead of a quorum's clocks; 0 unless that takes long to pass.
-    lacks: limits of its process that are too small.
-    belongs: False: it was removed, or was never added; then it counts for nothing.
-    state_bytes: what its state takes on its disk.
-    is_fetching: it waits for another node's state, or receives it.
-    fetched_bytes: how much of that it has.
-    admin_address: where its page and its metrics are; empty: nowhere.
-    is_refusing: it is not up as far as can be seen: something answers there, and refuses whoever asks from here.
-    is_reformatted: it answers from a directory that was formatted anew, so it counts as down.
-    awaited_peers: the peers that it must try before it votes, because it started with an empty log.
-    is_namesake: it belongs to another cluster with the same name.
-    disowned: the nodes that answer with another incarnation than the one it knows them by.
+    Attributes:
+        node: The node name, such as ``n1``; ``?`` if it is unknown.
+        address: The node's ``host:port``.
+        up: Whether the node answered from the data directory that its peers know. A reformatted node is not up.
+        role: ``leader``, ``candidate``, ``follower``, ``learner`` or ``witness``; empty if the node is not up.
+        ballot: The ballot that the node follows, as text.
+        leader: The name of the leader that the node follows.
+        digest: The running digest of the state at ``applied_through``, in hex.
+        is_quota_full: Storage is full because the log reached ``[log] bytes_max``, not because of the disk.
+        is_address_space_full: Storage is full because the process has no address space for a larger state map.
+        is_voting: False for a voter that abstains because it cannot trust its disk (P9, P10).
+        is_doubted: The node's disk may have been rolled back. It ignores its peers until that is resolved (P9).
+        is_left_behind: The node cannot vote on new slots until it has caught up.
+        is_contradicted: The node's state differs from other voters', and no majority is known to share it.
+        problem: A short reason why the node is not fully operational; empty if it is.
+        cluster_id: The cluster id in hex.
+        links: For each peer, why this node receives nothing from it, or an empty string if it does. An empty mapping
+            means that the node did not report its connections.
+        is_stuck: The node is lagging and applied nothing between two polls.
+        is_clock_right: The node's clock is close to the clocks of a quorum.
+        clock_offset_ms: How far the node's clock is ahead of a quorum's.
+        log_time_ahead_ms: How far log time is ahead of a quorum's clocks; 0 if the difference will vanish soon.
+        lacks: Warnings about resource limits of the node's process that are too low.
+        belongs: False if the node was removed or never added. Such a node does not affect the verdict.
+        state_bytes: The size of the state on disk.
+        is_fetching: The node is waiting for or receiving a snapshot.
+        fetched_bytes: The bytes of that snapshot received so far.
+        admin_address: The address of the node's status page and metrics; empty if they are disabled.
+        is_refusing: A process answers at the address but rejects this client, so the node's state is unknown.
+        is_reformatted: The node answers from a reformatted data directory, so it counts as down.
+        awaited_peers: The peers that it must try before it votes, because it started with an empty log.
+        is_namesake: The node belongs to another cluster with the same name.
+        disowned: The nodes that answer with a different incarnation than this node has recorded for them.
     """
 
     node: str

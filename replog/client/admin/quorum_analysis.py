@@ -1,11 +1,9 @@
-"""What can be expected of a cluster by what its members said: who leads, who helps, how many may fail.
+"""Derive from the nodes' reports which node leads, whether it has a quorum, and how many failures the cluster
+tolerates.
 
-Never: say more than the members did.
-
-Who hears whom among the nodes that answered, and how many of them may fail before no leader can serve.
-
-A leader needs a quorum that it hears itself; nobody passes messages on. So what counts is not how many voters are up,
-but whether some voter hears enough of the others, and whether one still does when others are gone.
+Nodes do not relay messages, so a leader needs direct connections to a quorum. Counting the voters that are up is
+therefore not enough. The analysis checks whether some voter is connected to a quorum, and whether that still holds
+after further failures. It uses only the facts that the nodes reported.
 """
 
 from __future__ import annotations
@@ -21,19 +19,18 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
 from .member_report import MemberReport
 
 EXACT_VOTERS_MAX = 11
-"""Above this every choice of failures would be too many to try; a bound that is never too high is told instead."""
+"""With more voters, trying every combination of failures is too slow, so a lower bound is computed instead."""
 
 Links = Mapping[str, Mapping[str, str]]
-"""By node and other node: empty if it hears the other one, else why not. What is absent is not known."""
+"""``links[a][b]`` is empty if node a receives messages from b, else the reason why not. A missing entry is unknown."""
 
 
 @attrs.frozen
 class Gap:
-    """Two nodes that are up, of which one does not hear the other; ``deaf`` says which, and why.
+    """A broken connection, in one or both directions, between two nodes that are up.
 
-    Parameters
-    ----------
-    deaf: by the node that does not hear the other one.
+    Attributes:
+        deaf: The reason, keyed by each node that receives nothing from the other one.
     """
 
     first: str
@@ -54,23 +51,24 @@ class Gap:
 
 
 def gaps(nodes: Sequence[str], links: Links) -> list[Gap]:
-    """The pairs that lack a link, in the order of ``nodes``. One that does not answer the other is no use to it."""
+    """Return the pairs of nodes without a working connection in both directions, in the order of ``nodes``."""
 
     def of(first: str, second: str) -> Gap:
-        told = {first: links.get(first, {}).get(second, ""), second: links.get(second, {}).get(first, "")}
-        return Gap(first, second, {node: why for node, why in told.items() if why})
+        reasons = {first: links.get(first, {}).get(second, ""), second: links.get(second, {}).get(first, "")}
+        return Gap(first, second, {node: why for node, why in reasons.items() if why})
 
     return [gap for first, second in combinations(nodes, 2) if (gap := of(first, second)).deaf]
 
 
 @attrs.frozen
 class Connectivity:
-    """Voters that are up and vote, and which of them lack a link.
+    """The connection graph of the voters that are up and voting.
 
-    Parameters
-    ----------
-    servers: those of them that could lead and take commands: no witness, and none whose disk is full.
-    quorum: how many voters a leader needs, itself among them.
+    Attributes:
+        voters: The names of these voters.
+        servers: The voters that could lead and accept commands, which excludes witnesses and nodes with full storage.
+        gaps: The broken connections.
+        quorum: The number of voters that a leader needs, including itself.
     """
 
     voters: Sequence[str]
@@ -79,48 +77,51 @@ class Connectivity:
     quorum: int
 
     def is_linked(self, node: str, other: str) -> bool:
-        """Whether messages pass between the two, as far as is known."""
+        """Return whether no broken connection is reported between the two nodes."""
         return not any({gap.first, gap.second} == {node, other} for gap in self.gaps)
 
     def survives(self) -> int:
-        """How many of the voters may fail, whichever, so that a server among the rest still hears a quorum.
+        """Return how many arbitrary voters can fail while a node in ``servers`` remains connected to a quorum.
 
-        Where no server does, 0 if another voter does, which can be read from; else -1.
+        If no such node has a quorum now, return 0 if another voter has one, so that reads work, and otherwise -1.
         """
         return max(self._survives(self.servers), min(0, self._survives(self.voters)))
 
     def _survives(self, hubs: Sequence[str]) -> int:
-        circles = self._circles()
-        if len(circles) > EXACT_VOTERS_MAX:
-            return self._survives_at_least([len(circles[hub]) for hub in hubs])
+        neighbours = self._neighbours()
+        if len(neighbours) > EXACT_VOTERS_MAX:
+            return self._survives_at_least([len(neighbours[hub]) for hub in hubs])
         count = -1
-        while all(self._has_hub(circles, hubs, frozenset(lost)) for lost in combinations(circles, count + 1)):
+        while all(self._has_hub(neighbours, hubs, frozenset(lost)) for lost in combinations(neighbours, count + 1)):
             count += 1
         return count
 
-    def _has_hub(self, circles: Mapping[str, frozenset[str]], hubs: Sequence[str], lost: frozenset[str]) -> bool:
-        return any(len(circles[hub] - lost) >= self.quorum for hub in hubs if hub not in lost)
+    def _has_hub(self, neighbours: Mapping[str, frozenset[str]], hubs: Sequence[str], lost: frozenset[str]) -> bool:
+        return any(len(neighbours[hub] - lost) >= self.quorum for hub in hubs if hub not in lost)
 
     def _survives_at_least(self, sizes: Sequence[int]) -> int:
-        """More voters than fail would each still hear a quorum, had those that fail been in their circle."""
+        """Return a lower bound: f failures are survived if more than f hubs keep a quorum after losing f neighbours."""
         count = -1
         while sum(size - (count + 1) >= self.quorum for size in sizes) > count + 1:
             count += 1
         return count
 
-    def _circles(self) -> dict[str, frozenset[str]]:
-        """By voter: itself, and the voters with which it has a link."""
+    def _neighbours(self) -> dict[str, frozenset[str]]:
+        """Map each voter to the set of itself and the voters that it is connected to."""
         return {node: frozenset(other for other in self.voters if self.is_linked(node, other)) for node in self.voters}
 
 
 @attrs.frozen
 class QuorumAnalysis:
-    """Of the cluster's own members what can be expected.
+    """The leadership and quorum state of one cluster.
 
-    Parameters
-    ----------
-    total: voters.
-    strangers: nodes of other clusters that answered where members were looked for.
+    Attributes:
+        members: The reports of this cluster's members.
+        strangers: Nodes of other clusters that answered at the polled addresses.
+        total: The number of voters in the membership.
+        reach: The connection graph of the working voters.
+        spare: The number of further failures that the cluster survives; -1 if it has no quorum.
+        leader: The leader with the newest ballot, or None if there is no leader or no quorum.
     """
 
     members: Sequence[MemberReport]
@@ -139,7 +140,7 @@ class QuorumAnalysis:
         return self.reach.quorum
 
     def follows(self, member: MemberReport) -> bool:
-        """Whether it is the leader, or follows it and hears it."""
+        """Return whether ``member`` is the leader, or follows the leader and is connected to it."""
         leader = self.leader
         if leader is None or member is leader:
             return leader is not None
@@ -147,41 +148,43 @@ class QuorumAnalysis:
 
     @property
     def followers(self) -> int:
-        """Voters that help the leader, itself among them."""
+        """The number of working voters that follow the leader, including the leader itself."""
         return sum(can_vote(member) and self.follows(member) for member in self.members)
 
     @property
     def refusing(self) -> int:
-        """Voters that refuse whoever asks from here: of what they do nothing is known."""
+        """The number of voters that reject this client, so that their state is unknown."""
         return sum(member.is_refusing and member.is_voter for member in self.members)
 
     @property
     def hidden(self) -> int:
-        """Voters that run, and can't be asked from here: they refuse, or others hear them."""
+        """The number of voters that are running but cannot be polled: they reject this client, or only peers reach
+        them.
+        """
         return sum(member.is_voter and (member.is_refusing or self.is_heard(member)) for member in self.members)
 
     def is_heard(self, member: MemberReport) -> bool:
-        """Whether it is silent only towards whoever asks from here."""
+        """Return whether ``member`` is unreachable from this client but still connected to a peer."""
         return bool(hearers(member, self.members))
 
     @property
     def is_hidden(self) -> bool:
-        """Whether there may be a quorum that only can't be seen from here."""
+        """Whether no quorum is visible, but the voters that cannot be polled could complete one."""
         return self.spare < 0 < self.hidden and self.up + self.hidden >= self.quorum
 
     @property
     def word(self) -> tuple[str, list[str]]:
-        """Who leads though no quorum is seen to follow, and who says so: itself, or members that hear it."""
+        """The leader that the reachable nodes report, and the names of those nodes. Used when no quorum is visible."""
         up = [member for member in self.members if member.up]
-        says = [member for member in up if member.links.get(member.leader) == "" or _leads_somebody(member)]
-        newest = max(says, key=lambda member: _ballot_key(member.ballot), default=None)
+        reporters = [member for member in up if member.links.get(member.leader) == "" or _leads_somebody(member)]
+        newest = max(reporters, key=lambda member: _ballot_key(member.ballot), default=None)
         if newest is None or any(member.node == newest.leader and member.role != "leader" for member in up):
             return "", []
-        return newest.leader, [member.node for member in says if member.leader == newest.leader]
+        return newest.leader, [member.node for member in reporters if member.leader == newest.leader]
 
     @property
     def can_write(self) -> bool:
-        """Whether a command is chosen and answered, which takes a leader that applies it."""
+        """Whether a command would succeed: a quorum follows a leader that has free storage and is applying slots."""
         leader = self.leader
         is_able = leader is not None and not (leader.is_storage_full or leader.is_stuck)
         return is_able and self.followers >= self.quorum
@@ -196,11 +199,11 @@ class QuorumAnalysis:
         """The nodes with another history that know a quorum of this cluster's voters by other incarnations."""
         return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
 
-    def way_back(self, silent: MemberReport) -> str:
-        """What to do about a voter that runs and does not vote; to rejoin takes a quorum without it."""
-        if silent.awaited_peers:
-            return f"wait a few seconds, and start or resume {' and '.join(silent.awaited_peers)}"
-        if silent.is_doubted:
+    def way_back(self, voter: MemberReport) -> str:
+        """Return the advice for a running voter that abstains. Rejoining requires a quorum of the other voters."""
+        if voter.awaited_peers:
+            return f"wait a few seconds, and start or resume {' and '.join(voter.awaited_peers)}"
+        if voter.is_doubted:
             return "see `memory_doubted` in docs/OPERATING.md"
         if self.spare >= 0:
             return "stop it and run `replog rejoin` on its directory"
@@ -212,12 +215,12 @@ class QuorumAnalysis:
 
 
 def hearers(member: MemberReport, members: Sequence[MemberReport]) -> list[str]:
-    """Who hears a member that does not answer here: it runs, and the way to it is what is missing."""
+    """Return the peers that are still connected to a member that this client cannot reach."""
     return [] if member.up else [other.node for other in members if other.up and other.links.get(member.node) == ""]
 
 
 def own_cluster(cluster_ids: Sequence[str]) -> str:
-    """Which cluster is meant where nodes of several answered: that of most of them, the first one of several such."""
+    """Return the most common non-empty cluster id. The first one wins a tie."""
     counts = Counter(cluster_id for cluster_id in cluster_ids if cluster_id)
     return max(counts, key=lambda cluster_id: counts[cluster_id], default="")
 
@@ -258,13 +261,13 @@ def _leads_somebody(member: MemberReport) -> bool:
 
 
 def _leader(members: Sequence[MemberReport]) -> MemberReport | None:
-    """Of the nodes that call themselves leader the one with the newest ballot: an older one was not told yet."""
+    """Return the self-declared leader with the newest ballot. Any others were deposed without knowing it yet."""
     claims = [member for member in members if member.up and member.role == "leader"]
     return max(claims, key=lambda member: _ballot_key(member.ballot), default=None)
 
 
 def _ballot_key(ballot: str) -> Ballot:
-    """What can't be read is of another release, or of a stranger: it is below all others."""
+    """Parse a ballot for sorting. One that cannot be parsed, as from another release, sorts lowest."""
     try:
         return parse_ballot(ballot)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Asking one given node, over a connection of its own: what looks after a cluster must not be sent on to the leader."""
+"""Administrative requests to one specific node. Each uses its own connection and is never redirected to the leader."""
 
 from __future__ import annotations
 
@@ -34,18 +34,17 @@ TIMEOUT_S = 2.0
 
 
 async def ask_status(address: str, *, timeout: float = TIMEOUT_S, tls: TlsChoice = None) -> NodeStatus:  # noqa: ASYNC109
-    """What one node says of itself.
+    """Return the status of one node. Also available as ``get_node_status``.
 
-    Parameters
-    ----------
-    address: its ``host:port``.
-    timeout: seconds, from connecting to the answer.
-    tls: as for ``connect``.
+    Args:
+        address: The node's ``host:port``.
+        timeout: Seconds to connect and receive the reply.
+        tls: TLS credentials, as for ``connect``.
 
-    Raises
-    ------
-    Unavailable: it did not answer in time, refused, or said what can't be read; the message says why.
-    ValueError: ``address`` is no ``host:port``, or ``timeout`` no time.
+    Raises:
+        Unavailable: The node did not answer in time, rejected the connection, or sent an undecodable reply.
+        NotAllowed: The client lacks the required role.
+        ValueError: ``address`` or ``timeout`` is invalid.
     """
     return await _status_of(address_checked(address, "address"), timeout_checked(timeout), tls)
 
@@ -64,14 +63,14 @@ async def ask_statuses(
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> dict[str, NodeStatus]:
-    """What each node of a cluster says of itself, by its address: of those that are named, and of the members that they
-    name. Whoever does not answer in time is left out.
+    """Return the status of the given nodes and of all members that they report, by address.
 
-    Parameters
-    ----------
-    addresses: ``host:port``; one is enough to find the others.
-    timeout: seconds, for each.
-    tls: as for ``connect``.
+    Nodes that do not answer in time are omitted.
+
+    Args:
+        addresses: ``host:port`` of at least one node.
+        timeout: Seconds to wait for each node.
+        tls: TLS credentials, as for ``connect``.
     """
     found, _ = await _ask_all(addresses, timeout, tls)
     return found
@@ -80,18 +79,18 @@ async def ask_statuses(
 async def _ask_all(
     addresses: Iterable[str], timeout_s: float, tls: TlsChoice
 ) -> tuple[dict[str, NodeStatus], list[Unavailable]]:
-    """``ask_statuses``, and why the others do not answer."""
+    """Return the statuses as ``ask_statuses`` does, and the errors of the nodes that did not answer."""
     found: dict[str, NodeStatus] = {}
-    silent: list[Unavailable] = []
+    failures: list[Unavailable] = []
     asked: set[str] = set()
-    timeout_s, shown = timeout_checked(timeout_s), read_once(tls)
+    timeout_s, credentials = timeout_checked(timeout_s), read_once(tls)
 
-    async def look(address: str) -> None:
+    async def poll(address: str) -> None:
         try:
-            found[address] = await _status_of(address_checked(address, "address"), timeout_s, shown)
+            found[address] = await _status_of(address_checked(address, "address"), timeout_s, credentials)
         except Unavailable as error:
-            silent.append(error)
-        except ValueError:  # a node told of an address that can't be
+            failures.append(error)
+        except ValueError:  # A node reported an invalid address.
             return
         else:
             begin(found[address].members.values())
@@ -99,11 +98,11 @@ async def _ask_all(
     def begin(some: Iterable[str]) -> None:
         for address in set(some) - asked - {""}:
             asked.add(address)
-            tasks.start_soon(look, address)
+            tasks.start_soon(poll, address)
 
     async with anyio.create_task_group() as tasks:
         begin(addresses)
-    return found, silent
+    return found, failures
 
 
 async def ask_cluster(
@@ -112,33 +111,34 @@ async def ask_cluster(
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> dict[str, NodeStatus]:
-    """``ask_statuses`` of one cluster: whose nodes answer at ``endpoints``.
+    """Return the status of every reachable node of the cluster at ``endpoints``, by address.
 
-    A member that is gone may have left its address to another cluster, which nobody has asked for.
+    If a former member's address now belongs to another cluster, that node is omitted. Also available as
+    ``get_cluster_status``.
 
-    Parameters
-    ----------
-    endpoints, timeout, tls: as for ``ask_statuses``; one endpoint is enough to find the others.
+    Args:
+        endpoints: ``host:port`` of at least one node. The other members are discovered.
+        timeout: Seconds to wait for each node.
+        tls: TLS credentials, as for ``connect``.
 
-    Raises
-    ------
-    Unavailable: nobody answers; the message says why one of them does not.
-    Refused: nodes of different clusters answer at ``endpoints``; nothing can be said of both.
+    Raises:
+        Unavailable: No endpoint answered. The message gives the reason for one of them.
+        Refused: The endpoints belong to different clusters.
     """
-    statuses, silent = await _ask_all(endpoints, timeout, tls)
+    statuses, failures = await _ask_all(endpoints, timeout, tls)
     if not statuses:
-        raise Unavailable(" ".join([f"none of {', '.join(endpoints)} answers.", *map(str, silent[:1])]))
+        raise Unavailable(" ".join([f"none of {', '.join(endpoints)} answers.", *map(str, failures[:1])]))
     found = sorted({statuses[address].cluster_id for address in endpoints if address in statuses})
     if len(found) > 1:
         raise Refused(
-            f"nodes of {len(found)} clusters answer at {', '.join(endpoints)}: {', '.join(found)}. Name the nodes of "
-            "one; replog status says whose they are."
+            f"nodes of {len(found)} clusters answer at {', '.join(endpoints)}: {', '.join(found)}. Specify the "
+            "endpoints of one cluster only; replog status shows the cluster of each node."
         )
     return {address: status for address, status in statuses.items() if status.cluster_id in found}
 
 
 async def ask_terms(address: str, *, tls: TlsChoice = None) -> dict[str, str]:
-    """What a node runs the log under, as its greeting says. Raises ``Unavailable``."""
+    """Return the compatibility parameters from a node's handshake. Raises ``Unavailable``."""
     answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, tls=tls)
     _reply(answer)
     assert answer.welcome is not None, answer
@@ -153,20 +153,25 @@ async def note_safe(
     archived_through: int = 0,
     tls: TlsChoice = None,
 ) -> None:
-    """Tell nodes what of their cluster is kept outside it, so that their status says so; nobody waits for who is away.
+    """Report a finished backup or archive progress to the nodes, which show it in their status. Failures are ignored.
 
-    Parameters
-    ----------
-    addresses: ``host:port`` each.
-    cluster_id: in hex; others that answer there are told nothing.
-    backup_time_ms: when a good backup was done, in milliseconds since 1970; 0: nothing new.
-    archived_through: the last slot that is in an archive; 0: nothing new.
-    tls: as for ``connect``.
+    Args:
+        addresses: ``host:port`` of each node.
+        cluster_id: The cluster id in hex. Nodes of other clusters are skipped.
+        backup_time_ms: The time of the last good backup, in milliseconds since the Unix epoch; 0 means unchanged.
+        archived_through: The last archived slot; 0 means unchanged.
+        tls: TLS credentials, as for ``connect``.
     """
-    told, cluster, shown = NoteSafe(1, backup_time_ms, archived_through), bytes.fromhex(cluster_id), read_once(tls)
+    message, cluster, credentials = (
+        NoteSafe(1, backup_time_ms, archived_through),
+        bytes.fromhex(cluster_id),
+        read_once(tls),
+    )
     async with anyio.create_task_group() as tasks:
         for address in addresses:
-            tasks.start_soon(partial(ask, address, told, Pong, timeout_s=TIMEOUT_S, tls=shown, cluster=cluster))
+            tasks.start_soon(
+                partial(ask, address, message, Pong, timeout_s=TIMEOUT_S, tls=credentials, cluster=cluster)
+            )
 
 
 async def ask_query(
@@ -176,22 +181,21 @@ async def ask_query(
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> Answer:
-    """A stale read by one node: answered from what it has applied, however far behind that is.
+    """Run a stale query on one node, against its local state, however far that lags. Also available as ``query_node``.
 
-    Parameters
-    ----------
-    address: its ``host:port``.
-    request: opaque to everything but the state machine.
-    timeout: seconds, from connecting to the answer.
-    tls: as for ``connect``.
+    Args:
+        address: The node's ``host:port``.
+        request: The query, which only the state machine interprets.
+        timeout: Seconds to connect and receive the reply.
+        tls: TLS credentials, as for ``connect``.
 
-    Raises
-    ------
-    Unavailable: it did not answer in time, or refused; the message says why.
-    CommandFailed: the state machine's ``query`` raised.
-    CommandTooLarge: ``request`` is above what the node takes in one command.
-    TypeError: ``request`` is not bytes.
-    ValueError: ``address`` is no ``host:port``, or ``timeout`` no time.
+    Raises:
+        Unavailable: The node did not answer in time, or refused. The message gives the reason.
+        NotAllowed: The client lacks the required role.
+        CommandFailed: The state machine's ``query`` method raised an exception.
+        CommandTooLarge: ``request`` exceeds the node's command size limit.
+        TypeError: ``request`` is not ``bytes``.
+        ValueError: ``address`` or ``timeout`` is invalid.
     """
     question = Query(1, True, [payload_checked(request, "request")])
     reply = _reply(
@@ -205,14 +209,10 @@ async def ask_query(
 
 
 async def ask_position(at_least: int, members: Iterable[str], cluster_id: str, *, tls: TlsChoice = None) -> int | None:
-    """A slot that a cluster has come to; None if nobody who answers can say.
+    """Return a slot that the cluster has reached, or None if that cannot be determined.
 
-    Where no node that answers has applied ``at_least``, only ``ask_acknowledged`` can tell a log that is shorter from
-    nodes that are behind.
-
-    Parameters
-    ----------
-    members, cluster_id, tls: as for ``ask_acknowledged``.
+    If a node has applied slot ``at_least``, the result is the highest applied slot. Otherwise the nodes may be lagging
+    or the log may be shorter, so the result is that of ``ask_acknowledged``, which takes the same other arguments.
     """
     own = await _ask_own(members, cluster_id, tls)
     applied_through = max((status.applied_through for status in own.values()), default=0)
@@ -220,16 +220,15 @@ async def ask_position(at_least: int, members: Iterable[str], cluster_id: str, *
 
 
 async def ask_acknowledged(members: Iterable[str], cluster_id: str, *, tls: TlsChoice = None) -> int | None:
-    """A slot above which nothing was acknowledged before this was called; None if no leader answers who can say.
+    """Return an upper bound on the slots acknowledged before this call, or None if no leader answers.
 
-    What nodes know to be chosen is no such bound: who followed, or has just started, may not know it yet of the last
-    slots. So a linearizable read asks, which a quorum confirms.
+    A node's commit index is no such bound, because a follower or a restarted node may lag. So this performs a
+    linearizable read, which a quorum confirms.
 
-    Parameters
-    ----------
-    members: ``host:port`` each; one is enough to find the others.
-    cluster_id: in hex; others that answer there are not asked.
-    tls: as for ``connect``.
+    Args:
+        members: ``host:port`` of at least one node. The other members are discovered.
+        cluster_id: The cluster id in hex. Nodes of other clusters are skipped.
+        tls: TLS credentials, as for ``connect``.
     """
     return await _acknowledged(await _ask_own(members, cluster_id, tls), tls)
 
@@ -240,7 +239,7 @@ async def _ask_own(members: Iterable[str], cluster_id: str, tls: TlsChoice) -> d
 
 
 async def _acknowledged(statuses: Mapping[str, NodeStatus], tls: TlsChoice) -> int | None:
-    """By a read without a request: a quorum confirms it, and no state machine takes its time for it."""
+    """Return the leader's applied slot from an empty linearizable read, which does not invoke the state machine."""
     for address, status in statuses.items():
         if status.role == "leader":
             answer = await ask(address, Query(1, False, []), QueryAnswers, timeout_s=TIMEOUT_S, tls=tls)
@@ -256,21 +255,21 @@ async def ask_transfer(
     timeout: float = 5.0,  # noqa: ASYNC109
     tls: TlsChoice = None,
 ) -> None:
-    """Ask one node to hand leadership over, and wait until it does.
+    """Ask one node to transfer its leadership, and wait until it has started the transfer.
 
-    Parameters
-    ----------
-    address: its ``host:port``.
-    target: a node's name, ``n2``; empty: whoever is most up to date.
-    timeout: seconds, from connecting to the answer.
-    tls: as for ``connect``.
+    Also available as ``request_leader_transfer``.
 
-    Raises
-    ------
-    Refused: it does not lead, or says no, and why.
-    OutcomeUnknown: it was asked, and did not answer in time: it may hand over, now or later.
-    Unavailable: it could not be asked, so it hands nothing over; the message says why.
-    ValueError: ``target`` is no node's name, ``address`` no ``host:port``, or ``timeout`` no time.
+    Args:
+        address: The leader's ``host:port``.
+        target: A node name such as ``"n2"``. If empty, the leader picks the most up-to-date voter.
+        timeout: Seconds to connect and receive the reply.
+        tls: TLS credentials, as for ``connect``.
+
+    Raises:
+        Refused: The node is not the leader, or refused the transfer. The message gives the reason.
+        OutcomeUnknown: The request was sent but not answered in time. The transfer may still happen.
+        Unavailable: The node could not be reached, so no transfer was requested.
+        ValueError: ``target``, ``address`` or ``timeout`` is invalid.
     """
     question = TransferRequest(1, node_number(target))
     answer: NodeAnswer[TransferAnswer | NotLeader]
@@ -283,7 +282,7 @@ async def ask_transfer(
         tls=tls,
     )
     if answer.reply is None and answer.welcome is not None and not (answer.welcome.refusal or answer.code):
-        raise OutcomeUnknown.of_request(f"{address} was asked to hand over: {answer.problem}.")
+        raise OutcomeUnknown.of_request(f"{address} did not confirm the leadership transfer: {answer.problem}.")
     match _reply(answer):
         case NotLeader(leader=leader):
             raise Refused(f"{address} does not lead{f'; n{leader} does' if leader else ''}.")
@@ -297,5 +296,11 @@ def _reply(answer: NodeAnswer[Reply]) -> Reply:
     if answer.code == TOO_LARGE:
         raise CommandTooLarge(f"{answer.address}: {answer.problem}.")
     if answer.reply is None:
-        raise Unavailable(f"{answer.address} can't be asked: {answer.problem}.")
+        raise Unavailable(f"request to {answer.address} failed: {answer.problem}.")
     return answer.reply
+
+
+get_node_status = ask_status
+get_cluster_status = ask_cluster
+query_node = ask_query
+request_leader_transfer = ask_transfer

@@ -1,8 +1,8 @@
-"""Asks every node of a cluster about itself: the endpoints given, and every member that any of them names.
+"""Poll the status of the given endpoints and of every member that they report, and build a ``ClusterReport``.
 
-All are asked at once and each has the same deadline, so a survey takes as long as its slowest node. Where one is
-behind, or silent here and heard by others, a second look shows whether it stays so. A node is listed once, whatever
-addresses led to it.
+Nodes are polled concurrently with the same timeout, so a poll takes as long as its slowest node. If a node is lagging,
+or is reachable only by its peers, a second poll shows whether that persists. Each node is listed once, even if several
+addresses lead to it.
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport,
 from .quorum_analysis import hearers
 
 SECOND_LOOK_AFTER_S = 0.3
-"""So much later it is seen whether a node that is behind moves; a follower learns what is chosen sooner."""
+"""The delay before the second poll. A healthy follower learns of committed slots in less time."""
 
 _NAMESAKE: Final = "f" * 32
-"""The id here of a cluster that has the same as the one that is meant."""
+"""A placeholder id for a different cluster that has the same id as the polled one."""
 FORGETFUL = "its directory was formatted anew"
 
 
 async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice | Credentials = None) -> ClusterReport:
-    """What the cluster looks like from here."""
-    views = await _look(endpoints, timeout_s, tls)
+    """Poll the cluster and return its health report. Poll a second time if the first result is inconclusive."""
+    views = await _poll_all(endpoints, timeout_s, tls)
     first = assemble(views, asked=len(endpoints))
-    if not any(_may_look_otherwise(member, first.members) for member in first.members):
+    if not any(_needs_second_poll(member, first.members) for member in first.members):
         return first
     await anyio.sleep(SECOND_LOOK_AFTER_S)
-    views = await _look(endpoints, timeout_s, tls)
+    views = await _poll_all(endpoints, timeout_s, tls)
     return assemble(views, asked=len(endpoints), earlier=first)
 
 
-def _may_look_otherwise(member: MemberReport, members: Sequence[MemberReport]) -> bool:
-    """A moment later: one that is behind may move, and one that has just begun to hang is still heard by others."""
+def _needs_second_poll(member: MemberReport, members: Sequence[MemberReport]) -> bool:
+    """Return whether a member's state is inconclusive: it lags but may be advancing, or it may have only just hung."""
     return bool(hearers(member, members) or (member.up and member.belongs and lag_of(member, members)))
 
 
 @attrs.frozen
 class ClusterObservation:
-    """A cluster at one moment: judged, and in its nodes' own words, by name."""
+    """The result of one poll: the health report, and the raw status of each node by name."""
 
     report: ClusterReport
     statuses: Mapping[str, NodeStatus]
@@ -67,15 +67,15 @@ async def look(
     earlier: ClusterObservation | None = None,
     tls: TlsChoice | Credentials = None,
 ) -> ClusterObservation:
-    """One look for whoever looks again and again; ``earlier`` is the one before, to see who moves."""
-    views = await _look(endpoints, timeout_s, tls)
+    """Poll the cluster once. Pass the previous result as ``earlier`` to detect lagging nodes that make no progress."""
+    views = await _poll_all(endpoints, timeout_s, tls)
     report = assemble(views, asked=len(endpoints), earlier=earlier.report if earlier else None)
     statuses = {view.node: view.status for view in views if view.status and view.cluster_id == report.cluster_id}
     return ClusterObservation(report, statuses)
 
 
 def report_fields(report: ClusterReport) -> dict[str, Any]:
-    """The report as programs read it, each member with its lag."""
+    """Convert a report to the dictionary of ``replog status --json``, adding ``lag_slots`` to each member."""
     fields = attrs.asdict(report, recurse=False)
     fields["membership"] = attrs.asdict(report.membership)
     fields["saved"] = attrs.asdict(report.saved)
@@ -90,58 +90,55 @@ def report_fields(report: ClusterReport) -> dict[str, Any]:
 async def ask_part(
     addresses: Iterable[str], part: str, *, timeout_s: float, tls: TlsChoice | Credentials = None
 ) -> dict[str, Any]:
-    """What each node tells of itself beside its status, by name; who does not answer is absent.
+    """Fetch an extra status section (``StatusRequest.part``) from each node, keyed by node name.
 
-    Parameters
-    ----------
-    part: see ``StatusRequest``.
+    Nodes that do not answer are omitted.
     """
-    told: dict[str, Any] = {}
-    shown = read_once(tls)
+    found: dict[str, Any] = {}
+    credentials = read_once(tls)
 
     async def ask_one(address: str) -> None:
-        answer = await ask(address, StatusRequest(1, part), Status, timeout_s=timeout_s, tls=shown)
+        answer = await ask(address, StatusRequest(1, part), Status, timeout_s=timeout_s, tls=credentials)
         if answer.reply is not None and answer.welcome is not None:
             with suppress(ValueError):
-                told[node_name(NodeId(answer.welcome.node))] = json.loads(answer.reply.report)
+                found[node_name(NodeId(answer.welcome.node))] = json.loads(answer.reply.report)
 
     async with anyio.create_task_group() as tasks:
         for address in addresses:
             tasks.start_soon(ask_one, address)
-    return dict(sorted(told.items()))
+    return dict(sorted(found.items()))
 
 
-async def _look(endpoints: Sequence[str], timeout_s: float, tls: TlsChoice | Credentials) -> Sequence[_View]:
-    """All endpoints, and all members that are named by whoever answers, in the order in which they were named."""
-    views: dict[str, _View] = {}
-    shown = read_once(tls)
+async def _poll_all(endpoints: Sequence[str], timeout_s: float, tls: TlsChoice | Credentials) -> Sequence[_PollResult]:
+    """Poll the endpoints and every member that a node reports. Return the results in order of discovery."""
+    views: dict[str, _PollResult] = {}
+    credentials = read_once(tls)
 
     async def look(address: str) -> None:
-        answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=shown)
+        answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=credentials)
         view = views[address] = _view(answer)
         begin(view.members.values())
 
     def begin(addresses: Iterable[str]) -> None:
         for address in addresses:
             if address not in views:
-                views[address] = _View(address)
+                views[address] = _PollResult(address)
                 tasks.start_soon(look, address)
 
     async with anyio.create_task_group() as tasks:
         begin(endpoints)
-    return _told_apart(list(views.values()))
+    return _separate_namesakes(list(views.values()))
 
 
 @attrs.frozen(kw_only=True)
-class _View:
-    """One address, and what was heard there.
+class _PollResult:
+    """The result of polling one address.
 
-    Parameters
-    ----------
-    node: who answered, by name; empty if nobody did.
-    members: addresses by node, as the one who answered knows them.
-    is_refusal: whoever is there refuses to say more.
-    lineage: of which cluster he is, where the id does not tell.
+    Attributes:
+        node: The name of the node that answered; empty if none did.
+        members: The member addresses that the node reported, by name.
+        is_refusal: Whether the node rejected this client.
+        lineage: Distinguishes clusters that have the same id.
     """
 
     address: str = attrs.field(kw_only=False)
@@ -153,22 +150,22 @@ class _View:
     is_refusal: bool = False
     lineage: Lineage = UNKNOWN
 
-    def differs_from(self, other: _View) -> bool:
-        """Whether they are of two clusters with the same name, and so the same id."""
+    def differs_from(self, other: _PollResult) -> bool:
+        """Return whether the two nodes belong to different clusters that share a name, and therefore an id."""
         return self.cluster_id == other.cluster_id and bool(
             self.lineage.refusal_of(parse_node(self.node), parse_node(other.node), other.lineage)
         )
 
 
-def _told_apart(views: Sequence[_View]) -> Sequence[_View]:
-    """Of two clusters with the same id the one of which fewer nodes answer gets another id here."""
-    told = [view for view in views if view.node and view.lineage != UNKNOWN]
-    others = [[other for other in told if one.differs_from(other)] for one in told]
-    strangers = min(filter(None, others), key=len, default=[])  # who knows no genesis yet differs from nobody
+def _separate_namesakes(views: Sequence[_PollResult]) -> Sequence[_PollResult]:
+    """If two clusters share an id, give the placeholder id to the one with fewer responding nodes."""
+    found = [view for view in views if view.node and view.lineage != UNKNOWN]
+    others = [[other for other in found if one.differs_from(other)] for one in found]
+    strangers = min(filter(None, others), key=len, default=[])  # A node without a genesis yet matches both clusters.
     return [attrs.evolve(view, cluster_id=_NAMESAKE) if view in strangers else view for view in views]
 
 
-def _view(answer: Answer[Status]) -> _View:
+def _view(answer: Answer[Status]) -> _PollResult:
     status, problem = None, answer.problem
     if answer.reply is not None:
         try:
@@ -176,9 +173,9 @@ def _view(answer: Answer[Status]) -> _View:
         except FrameError as error:
             problem = str(error)
     welcome = answer.welcome
-    if welcome is None or not welcome.node:  # whoever proves nothing is not told who refuses him
-        return _View(answer.address, problem=problem, is_refusal=answer.is_refusal)
-    return _View(
+    if welcome is None or not welcome.node:  # A node does not reveal its name to an unauthenticated client.
+        return _PollResult(answer.address, problem=problem, is_refusal=answer.is_refusal)
+    return _PollResult(
         answer.address,
         node=node_name(NodeId(welcome.node)),
         cluster_id=welcome.cluster.hex(),
@@ -190,27 +187,26 @@ def _view(answer: Answer[Status]) -> _View:
     )
 
 
-def assemble(views: Sequence[_View], *, asked: int, earlier: ClusterReport | None = None) -> ClusterReport:
-    """One row a node: by cluster and node where that is known, by address otherwise.
+def assemble(views: Sequence[_PollResult], *, asked: int, earlier: ClusterReport | None = None) -> ClusterReport:
+    """Build the cluster report, with one row per node. A node whose name is unknown is identified by its address.
 
-    Parameters
-    ----------
-    views: those asked first come first.
-    asked: how many of them.
-    earlier: an earlier look, to see who moves.
+    Args:
+        views: The poll results, starting with those of the configured endpoints.
+        asked: The number of configured endpoints.
+        earlier: The previous report, used to detect nodes that make no progress.
     """
     known = _known(views, asked)
     rows: dict[tuple[str, str], MemberReport] = {}
     for number, view in enumerate(views):
         if known.own and number >= asked and view not in known.own and view.address not in known.names:
-            continue  # only another cluster's nodes know it
+            continue  # Only nodes of another cluster reported this address.
         key = (view.cluster_id, view.node) if view.node else ("", view.address)
         report = _report(view, known)
         if key not in rows or (report.up and not rows[key].up):
             rows[key] = report
     rows |= {("", row.address): row for view in views for row in _absent(view, known)}
-    found = [_compared(row, earlier) for row in (*_without_shadows(rows, known), *_covered(rows, known))]
-    found = [row for row in found if row.up or not _is_of_the_past(row, known)]
+    found = [_with_progress(row, earlier) for row in (*_without_duplicates(rows, known), *_displaced(rows, known))]
+    found = [row for row in found if row.up or not _is_former_member(row, known)]
     members = sorted(found, key=lambda member: (_number(member.node), member.address))
     judged = judge(
         members,
@@ -221,39 +217,38 @@ def assemble(views: Sequence[_View], *, asked: int, earlier: ClusterReport | Non
     return attrs.evolve(judged, saved=known.saved, next_steps=(*judged.next_steps, *_address_steps(views, known)))
 
 
-def _address_steps(views: Sequence[_View], known: _Known) -> Iterator[str]:
-    """Of members that answer, but not where clients are sent; that address may be of use to others all the same."""
+def _address_steps(views: Sequence[_PollResult], known: _ClusterFacts) -> Iterator[str]:
+    """Yield advice for members that answer, but not at their advertised address."""
     found = {view.node: view.address for view in known.own}
     for view in views:
         if not view.node and not view.is_refusal and (name := known.names.get(view.address)) in found:
             yield (
-                f"{name} answers at {found[name]}, and not at {view.address}, where clients are sent; unless only this "
-                f"machine can't reach that: `replog member set-address {name}=HOST:PORT`."
+                f"{name} answers at {found[name]}, and not at {view.address}, where clients are sent; if other "
+                f"machines can't reach that address either, run `replog member set-address {name}=HOST:PORT`."
             )
 
 
 @attrs.frozen
-class _Known:
-    """What those who answered know together: the cluster that is meant, and its members.
+class _ClusterFacts:
+    """The combined knowledge of the responding nodes about the polled cluster.
 
-    Parameters
-    ----------
-    own: what was heard from nodes of that cluster.
-    names: its members by address.
+    Attributes:
+        own: The poll results of this cluster's nodes.
+        names: The member name for each address.
     """
 
     cluster_id: str
-    own: Sequence[_View]
+    own: Sequence[_PollResult]
     names: dict[str, str]
     membership: MembersReport
     saved: SavedReport
 
-    def is_voter(self, view: _View, name: str) -> bool:
+    def is_voter(self, view: _PollResult, name: str) -> bool:
         voters = self.membership.voters
         return view.cluster_id in ("", self.cluster_id) and (not voters or name in voters)
 
     def why_outside(self, name: str) -> str:
-        """Of a node of this cluster: empty if the log has it among the members, else what became of it."""
+        """Return why a node of this cluster is not in the membership, or an empty string if it is."""
         membership = self.membership
         if name == UNNAMED or not membership.version or name in (*membership.voters, *membership.learners):
             return ""
@@ -261,8 +256,8 @@ class _Known:
             return "was never added: run `replog join` again"
         return "removed; " + ("may be stopped and wiped" if membership.may_wipe_removed else "still needed, keep it up")
 
-    def is_forgetful(self, view: _View) -> bool:
-        """Whether a node of this cluster answers from another directory than the others have met."""
+    def is_reformatted_node(self, view: _PollResult) -> bool:
+        """Return whether a node of this cluster answers from a different data directory than its peers recorded."""
         status = view.status if view in self.own else None
         others = [other.status for other in self.own if other.status]
         return status is not None and (status.is_reformatted or not is_let_in(status.node, status.incarnation, others))
@@ -277,20 +272,24 @@ class _Known:
         return any(view.node == name for view in self.own)
 
 
-def _known(views: Sequence[_View], asked: int) -> _Known:
-    """Whoever was asked says which cluster is meant; those that are only named by others may be strangers."""
+def _known(views: Sequence[_PollResult], asked: int) -> _ClusterFacts:
+    """Merge the poll results. The configured endpoints determine the cluster, because discovered addresses may be
+    stale.
+    """
     cluster_ids = [view.cluster_id for view in views]
     cluster_id = own_cluster(cluster_ids[:asked]) or own_cluster(cluster_ids)
     own = [view for view in views if view.node and view.cluster_id == cluster_id]
     names = {address: node for view in own for node, address in view.members.items()}
     statuses = [view.status for view in own if view.status]
     if not statuses:
-        return _Known(cluster_id, own, names, MembersReport(voters=tuple(dict.fromkeys(names.values()))), SavedReport())
-    return _Known(cluster_id, own, names, _membership(statuses), _saved(statuses))
+        return _ClusterFacts(
+            cluster_id, own, names, MembersReport(voters=tuple(dict.fromkeys(names.values()))), SavedReport()
+        )
+    return _ClusterFacts(cluster_id, own, names, _membership(statuses), _saved(statuses))
 
 
 def _membership(statuses: Sequence[NodeStatus]) -> MembersReport:
-    """That of the newest version; of several that have it, the leader knows what the others have made durable."""
+    """Return the newest reported membership. Prefer the leader's, which knows what the others have made durable."""
     newest = max(statuses, key=lambda status: (status.membership_version, status.role == "leader"))
     return MembersReport(
         version=newest.membership_version,
@@ -303,7 +302,7 @@ def _membership(statuses: Sequence[NodeStatus]) -> MembersReport:
 
 
 def _saved(statuses: Sequence[NodeStatus]) -> SavedReport:
-    """Whoever was away when it was told knows less."""
+    """Return the newest backup and archive progress. A node that was down may have missed an update."""
     return SavedReport(
         backup_time_ms=max(status.backup_time_ms for status in statuses),
         archived_through=max(status.archived_through for status in statuses),
@@ -311,8 +310,8 @@ def _saved(statuses: Sequence[NodeStatus]) -> SavedReport:
     )
 
 
-def _absent(view: _View, known: _Known) -> Iterator[MemberReport]:
-    """The member at whose address another node answers, if it did not answer elsewhere."""
+def _absent(view: _PollResult, known: _ClusterFacts) -> Iterator[MemberReport]:
+    """Yield a down row for a member whose address is served by another node, unless the member answered elsewhere."""
     name = known.names.get(view.address, "")
     if not view.node or not name or known.has_answered(name):
         return
@@ -326,8 +325,8 @@ def _absent(view: _View, known: _Known) -> Iterator[MemberReport]:
     )
 
 
-def _covered(rows: dict[tuple[str, str], MemberReport], known: _Known) -> Iterator[MemberReport]:
-    """Members that are away, and whose address another one has by now, which is to take their place."""
+def _displaced(rows: dict[tuple[str, str], MemberReport], known: _ClusterFacts) -> Iterator[MemberReport]:
+    """Yield a down row for each missing member whose address has been reassigned to its replacement."""
     seen = {row.node for row in rows.values()}
     for name in (*known.membership.voters, *known.membership.learners):
         address = next((view.members[name] for view in known.own if name in view.members), "")
@@ -341,8 +340,8 @@ def _covered(rows: dict[tuple[str, str], MemberReport], known: _Known) -> Iterat
             )
 
 
-def _compared(row: MemberReport, earlier: ClusterReport | None) -> MemberReport:
-    """With what an earlier look tells beside it."""
+def _with_progress(row: MemberReport, earlier: ClusterReport | None) -> MemberReport:
+    """Return ``row`` with ``is_stuck`` set if the node was lagging at the previous poll and has not advanced."""
     before = [
         member.applied_through
         for member in (earlier.members if earlier else ())
@@ -353,24 +352,25 @@ def _compared(row: MemberReport, earlier: ClusterReport | None) -> MemberReport:
     return attrs.evolve(row, is_stuck=row.up and row.applied_through in before and not row.is_fetching)
 
 
-def _is_of_the_past(row: MemberReport, known: _Known) -> bool:
-    """Whether nobody has to miss it: where members have changed, a silent address that none has was a removed one's."""
+def _is_former_member(row: MemberReport, known: _ClusterFacts) -> bool:
+    """Return whether a down row is for a non-member. After a membership change, an unknown address counts as one."""
     return not row.belongs or (row.node == UNNAMED and known.membership.version > 1)
 
 
-def _without_shadows(rows: dict[tuple[str, str], MemberReport], known: _Known) -> list[MemberReport]:
-    """Without the addresses of which nothing is known but the name of a node that answered elsewhere, or that they lead
-    to where a member is, whose address has another name."""
-    taken = {place for address in known.names for place in _places(address)}
+def _without_duplicates(rows: dict[tuple[str, str], MemberReport], known: _ClusterFacts) -> list[MemberReport]:
+    """Drop the rows of unresponsive addresses that belong to a node that answered elsewhere, or are DNS aliases of a
+    member.
+    """
+    taken = {place for address in known.names for place in _resolved(address)}
     return [
         row
         for (cluster, _), row in rows.items()
-        if cluster or not (known.has_answered(row.node) or (row.node == UNNAMED and taken & _places(row.address)))
+        if cluster or not (known.has_answered(row.node) or (row.node == UNNAMED and taken & _resolved(row.address)))
     ]
 
 
-def _places(address: str) -> set[tuple[str, int]]:
-    """Where an address leads, as far as its name was looked up when it was asked."""
+def _resolved(address: str) -> set[tuple[str, int]]:
+    """Return the cached DNS results for an address as (IP, port) pairs, without a new lookup."""
     with suppress(OSError):
         host, port = told_address(address)
         return {(found.ip, port) for found in NAMES.known_of(host)}
@@ -378,10 +378,10 @@ def _places(address: str) -> set[tuple[str, int]]:
 
 
 def is_let_in(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
-    """Return whether any other node takes this directory for that node's, or none has met the node (P9).
+    """Return whether a peer accepts this incarnation for node ``name``, or no peer has met the node (P9).
 
-    Nodes with an empty log have no say if another node has data. Reformatted nodes accept each other, and they may
-    have met an empty directory under the name of the node that holds the data.
+    Nodes with an empty log are ignored if another node has data. Reformatted nodes accept each other, and they may have
+    met an empty directory under the name of the node that holds the data.
     """
     relevant = [status for status in statuses if status.node == name or name in status.met | status.incarnations]
     informed = [status for status in relevant if status.chosen_through] or relevant
@@ -390,22 +390,22 @@ def is_let_in(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bo
 
 
 def is_removed(name: str, membership: MembersReport) -> bool:
-    """Whether a node of this name belonged once, and does not any more."""
+    """Return whether ``name`` is a former member of the cluster."""
     is_member = name in (*membership.voters, *membership.learners)
     return not is_member and _number(name) < _number(membership.next_node or name)
 
 
 def _number(name: str) -> tuple[int, str]:
-    """Where a node stands in a list; whatever a stranger calls itself stands behind."""
+    """Return the sort key of a node name. Invalid names sort last."""
     try:
         return parse_node(name), ""
     except ValueError:
         return NODE_MAX + 1, name
 
 
-def _report(view: _View, known: _Known) -> MemberReport:
+def _report(view: _PollResult, known: _ClusterFacts) -> MemberReport:
     status, name = view.status, view.node or known.names.get(view.address, UNNAMED)
-    if status is None or known.is_forgetful(view):
+    if status is None or known.is_reformatted_node(view):
         return MemberReport(
             node=name,
             address=view.address,

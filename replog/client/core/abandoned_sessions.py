@@ -1,10 +1,10 @@
-"""Sessions that this client has left though something of them may be done yet.
+"""Track abandoned sessions whose commands may still be applied.
 
-Whoever got no answer to a command asks whether it was done. "Not done" stays true only if it can't be done any more,
-and where a client stops sending a command, the log alone can say so: a session that it has ended runs nothing. So each
-is closed, as often as it takes, and linearizable reads wait until the log has said that it is gone.
+After a timeout, a caller may read the state to see whether its command ran. A negative result is reliable only if the
+command can no longer run, and a closed session runs nothing. So the client keeps requesting that each abandoned session
+be closed, and linearizable reads wait until the log confirms it.
 
-Never: take a refusal for a proof; an earlier leader may have what this one refuses.
+A refusal is not such a confirmation: an earlier leader may have accepted the command that the current one refuses.
 """
 
 from __future__ import annotations
@@ -22,64 +22,67 @@ from .session_identity import Identity
 
 
 class AbandonedSessions:
-    """The sessions, oldest first, and when they are closed again; ``retry``: of their own, so that one which no node
-    closes is in the way of no command."""
+    """The abandoned sessions, oldest first, with the requests that close them.
 
-    __slots__ = ("_closings", "_first", "_foreign", "_is_asked", "_retry")
+    Args:
+        retry: A backoff separate from that of commands, so that a session that cannot be closed delays no command.
+    """
+
+    __slots__ = ("_closings", "_first", "_foreign", "_is_sent", "_retry")
 
     def __init__(self, retry: Retry) -> None:
         self._retry = retry
         self._closings: dict[int, Submit] = {}
         self._first: dict[int, Place] = {}
-        self._is_asked = False
-        """The connected node has been sent all of them, and has refused none."""
+        self._is_sent = False
+        """Whether all close requests were sent to the connected node and none was refused."""
         self._foreign: set[int] = set()
-        """Those that it takes for somebody else's: they were opened under a name that this client has no more."""
+        """Sessions that the node refuses to close, because they were opened under this client's previous identity."""
 
     @property
     def first(self) -> Place | None:
-        """The first command of which nobody can say whether it will be done; None: there is none."""
+        """The position of the first command that may still run, or None if there is no abandoned session."""
         return next(iter(self._first.values()), None)
 
     @property
     def is_barred(self) -> bool:
-        """Whether this client can't end the oldest one, as long as it has the name that it has."""
+        """Whether this client's current identity is not allowed to close the oldest abandoned session."""
         return bool(self._foreign) and next(iter(self._first), 0) in self._foreign
 
     @property
     def deadline_s(self) -> float:
-        """When there will be something to send although nothing happens before; infinite if never."""
+        """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
         return self._retry.at_s if self._closings else math.inf
 
     def add(self, identity: Identity, first: Place) -> None:
-        """Leave a session of which everything from ``first`` on may be done yet."""
-        closing = identity.closing()  # a refusal names the session that the message does
+        """Track an abandoned session whose commands from position ``first`` on may still run."""
+        closing = identity.closing()  # Set the session id on the message, so that a refusal identifies the session.
         self._closings[identity.number] = msgspec.structs.replace(closing, session=identity.number)
         self._first[identity.number] = first
-        self._is_asked = False
+        self._is_sent = False
 
     def take(self, now_s: float) -> list[Submit]:
-        """What may be sent now."""
-        if self._is_asked or not self._closings or not self._retry.may_send(now_s):
+        """Return the close requests to send now."""
+        if self._is_sent or not self._closings or not self._retry.may_send(now_s):
             return []
-        self._is_asked = True
+        self._is_sent = True
         return list(self._closings.values())
 
     def on_connected(self) -> None:
-        """Another link: its node has been sent nothing, and the pause was another one's."""
-        self._is_asked, self._retry.at_s = False, math.inf
+        """Schedule all close requests for immediate sending on a new connection."""
+        self._is_sent, self._retry.at_s = False, math.inf
         self._foreign.clear()
 
     def on_refused(self, now_s: float, refusal: SubmissionRefused | None = None) -> None:
-        """The node did not take them, or does not lead."""
+        """Back off and resend the close requests, because the node refused one or is not the leader."""
         if refusal is not None and refusal.code == "not_yours":
             self._foreign.add(refusal.session)
         if self._closings:
-            self._is_asked = False
+            self._is_sent = False
             self._retry.pause(now_s)
 
     def on_gone(self, number: int) -> None:
-        """The log has ended this session: what it has not run of it is never done."""
+        """Stop tracking a session that the log has closed. Its remaining commands can never run."""
         if self._closings.pop(number, None) is not None:
             del self._first[number]
             self._retry.succeed()

@@ -1,7 +1,7 @@
-"""The one connection of a client as a state machine, without I/O or a clock: where to go, when to leave, when to rest.
+"""The state machine of a client's connection: which node to connect to, when to disconnect, when to back off.
 
-``TRANSITIONS`` is the whole of it: ``Connection`` moves through that table and nowhere else. Whoever holds the link
-(``traffic``) tells it what happens and does what the state says.
+``TRANSITIONS`` lists every legal state change. The I/O loop (``replog.client.io_loop``) owns the socket and the clock.
+It reports events to ``Connection`` and acts on the results.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from .keepalive import Patience, Silence, Verdict
 from .retry import Backoff
 
 _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
-"""Why a node answers no read at all."""
+"""Refusal codes which mean that the node cannot serve any read."""
 
 
 class State(enum.Enum):
-    """What the connection is doing."""
+    """The state of a client's connection."""
 
     IDLE = "nobody waits for anything, and there is no link"
     DIALING = "a node is dialled and greeted"
@@ -34,7 +34,7 @@ class State(enum.Enum):
 
 
 class Event(enum.Enum):
-    """What can happen to it."""
+    """An event that changes the state of a client's connection."""
 
     WANTED = "somebody waits for something"
     GREETED = "the node let the client in"
@@ -64,22 +64,25 @@ TRANSITIONS: dict[State, dict[Event, State]] = {
     State.RESTING: {Event.RESTED: State.IDLE, Event.LEFT: State.CLOSED},
     State.CLOSED: {event: State.CLOSED for event in Event if event is not Event.WANTED},
 }
-"""What follows on what; anything else is a mistake of ours. Whatever was under way may still end after the program has
-left."""
+"""The next state, by current state and event. A missing entry is a bug in the client.
+
+``CLOSED`` accepts late events, because operations in flight may finish after the client is closed.
+"""
 
 
 class Connection:
-    """See the top of the module.
+    """Decides which node the client connects to, and when it gives up on that node.
 
-    Parameters
-    ----------
-    random: of the pauses between links.
+    Args:
+        endpoints: The known node addresses.
+        options: Timeouts and reconnect delays.
+        random: Source of the backoff jitter.
     """
 
     def __init__(self, endpoints: Endpoints, options: ClientOptions, random: random_module.Random) -> None:
         self._enter(State.IDLE)
         self.address = ""
-        """Where the link leads, or last led."""
+        """The address of the current or most recent connection."""
         self.reconnects = 0
         self._endpoints = endpoints
         self._options = options
@@ -89,7 +92,9 @@ class Connection:
         self._was_useful = False
         self._greeted_at_s = self._leaderless_since_s = 0.0
         self._awaited = ""
-        """Where the leader is said to be, which has just failed; it may have been the link alone."""
+        """The leader's address from the last redirect. If it failed recently, it is retried later: the node may be
+        fine.
+        """
         self._patience = Patience(options)
         self._silence = Silence(options, self._patience)
 
@@ -103,22 +108,22 @@ class Connection:
         assert event in moves, f"{event.name} in state {self.state.name}"
         self._enter(moves[event])
 
-    # --- a link's life ---
+    # --- connection lifecycle ---
 
     def dial(self, now_s: float) -> str:
-        """Somebody waits for something: the address to dial."""
+        """Start a connection attempt because a caller is waiting, and return the address to connect to."""
         self._move(Event.WANTED)
         self.address = self._endpoints.choose(now_s)
         return self.address
 
-    def on_unreached(self, error: BaseException, now_s: float) -> None:
-        """Nobody was there, or nobody who lets this client in."""
+    def on_unreached(self, problem: str | BaseException, now_s: float) -> None:
+        """Record that the connection attempt failed or was rejected. ``str(problem)`` is shown in error messages."""
         self._move(Event.UNREACHED)
-        self._endpoints.note_failure(self.address, error, now_s)
+        self._endpoints.note_failure(self.address, str(problem), now_s)
         self._was_useful = False
 
     def on_greeted(self, node: int, now_s: float) -> None:
-        """The link stands."""
+        """Record a completed handshake with ``node``."""
         self._move(Event.GREETED)
         self._endpoints.note_answer(self.address)
         self._node = node
@@ -128,12 +133,14 @@ class Connection:
         self._silence = Silence(self._options, self._patience)
 
     def on_message(self, message: NodeMessage) -> None:
-        """The node was of use, unless all that it said is that it does not lead, or has no state."""
+        """Mark the connection as useful, unless the message only reports that the node is not the leader or has no
+        state.
+        """
         if not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:
             self._was_useful = True
 
     def on_not_leader(self, message: NotLeader, now_s: float) -> bool:
-        """Returns whether to end this link and go where the leader is said to be; else the node is waited for."""
+        """Handle a redirect. Return True to disconnect and go to the leader, or False to stay with this node."""
         if message.leader and message.leader == self._node:
             self._move(Event.LEADS)
             return False
@@ -146,19 +153,19 @@ class Connection:
         self._endpoints.prefer(address)
         return True
 
-    def on_lost(self, error: BaseException | None, now_s: float) -> None:
-        """The link has ended; ``error`` is why, or None if this end has ended it.
+    def on_lost(self, problem: str | BaseException | None, now_s: float) -> None:
+        """Record that the connection has ended. ``problem`` is the reason, or None if the client closed it.
 
-        A node that ends one link after the other soon after it has let the client in was of no use, whatever it said
-        meanwhile: the same would follow from the same request, as fast as links are made.
+        A connection that the node drops soon after the handshake does not reset the backoff, even if it carried
+        replies. Otherwise a request that makes the node disconnect would cause a tight reconnect loop.
         """
         self._move(Event.LOST)
-        if error is not None:
-            self._endpoints.note_failure(self.address, error, now_s)
+        if problem is not None:
+            self._endpoints.note_failure(self.address, str(problem), now_s)
             self._was_useful &= now_s >= self._greeted_at_s + self._options.redial_max_s
 
     def rest(self) -> float:
-        """How long to pause before the next link; where a node has said who leads, not at all, but for a few times."""
+        """Return the delay in seconds before reconnecting. Up to ``redirects_max`` redirects in a row have no delay."""
         self.reconnects += 1
         if self._was_useful:
             self._backoff.reset()
@@ -172,13 +179,13 @@ class Connection:
         self._move(Event.RESTED)
 
     def on_left(self) -> None:
-        """For good."""
+        """Close the connection state permanently."""
         self._move(Event.LEFT)
 
-    # --- a node that is of no use ---
+    # --- failure detection ---
 
     def judge(self, flow: Flow, now_s: float, *, is_waiting: bool) -> Verdict:
-        """A few times a second: is the node at the other end worth waiting for?"""
+        """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if self.state is State.LEADERLESS:
             if self._awaited not in ("", self.address) and not self._endpoints.failed_lately(self._awaited, now_s):
                 self._endpoints.prefer(self._awaited)
@@ -197,7 +204,7 @@ class Connection:
         return verdict
 
     def situation(self) -> str:
-        """Why nothing comes, for a person."""
+        """Describe the state of the connection, for a timeout error message."""
         if self.state is State.SERVED:
             return f"Connected to {self.address}, which has not answered yet."
         if self.state is State.LEADERLESS:

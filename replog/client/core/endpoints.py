@@ -1,4 +1,4 @@
-"""Where the nodes are, which of them to try next, and what was wrong with each; without I/O or a clock."""
+"""The known node addresses, the choice of which one to try next, and the last failure of each (sans-IO)."""
 
 from __future__ import annotations
 
@@ -8,22 +8,23 @@ from collections.abc import Iterable, Sequence
 
 from replog.client.arguments import address_checked
 from replog.client.options import ClientOptions
-from replog.net.dial import in_words
 from replog.wire.addresses import check_address
 
 
 class Endpoints:
-    """Addresses of the nodes, those given and those learned.
+    """The node addresses that a client knows: the configured endpoints and those learned from the cluster.
 
-    Raises ``TypeError`` or ``ValueError`` if none is given, or one is no ``host:port``.
+    Raises:
+        TypeError: ``addresses`` is not a list of strings.
+        ValueError: ``addresses`` is empty, or an address is not ``host:port``.
     """
 
     def __init__(self, addresses: Sequence[str], options: ClientOptions, random: random_module.Random) -> None:
         if isinstance(addresses, str | bytes) or not isinstance(addresses, Iterable):
-            raise TypeError(f"endpoints is a list of host:port, not {type(addresses).__name__}")
+            raise TypeError(f"endpoints must be a list of host:port, not {type(addresses).__name__}")
         self.addresses = list(dict.fromkeys(address_checked(address, "endpoints") for address in addresses))
         if not self.addresses:
-            raise ValueError("endpoints is empty: name at least one host:port")
+            raise ValueError("endpoints is empty: specify at least one host:port")
         self._given = tuple(self.addresses)
         self._version = 0
         self._options = options
@@ -36,15 +37,15 @@ class Endpoints:
 
     @property
     def has_preferred(self) -> bool:
-        """Whether a node has said where the leader is, and it has not been tried yet."""
+        """Whether a redirect to the leader has been received and not yet followed."""
         return bool(self._preferred)
 
     def prefer(self, address: str) -> None:
-        """Try this one next."""
+        """Make ``address`` the next one that ``choose`` returns."""
         self._preferred = address
 
     def choose(self, now_s: float) -> str:
-        """Where a node said the leader is, or the next one in turn that has not just failed."""
+        """Return the leader's address after a redirect, else the next one (round robin) without a recent failure."""
         preferred, self._preferred = self._preferred, ""
         if preferred:
             return preferred
@@ -55,9 +56,10 @@ class Endpoints:
         return self.addresses[self._next]
 
     def learn(self, addresses: Iterable[str], version: int = 0) -> None:
-        """Of members, as one of them named them.
+        """Add the member addresses that a node reported for membership ``version``.
 
-        Those of a later version take the place of all that were learned before; those that were given stay.
+        A newer version replaces all previously learned addresses, and an older one is ignored. Configured endpoints are
+        always kept.
         """
         if version < self._version:
             return
@@ -68,7 +70,10 @@ class Endpoints:
         self._problems = {address: problem for address, problem in self._problems.items() if address in self.addresses}
 
     def note_answer(self, address: str) -> None:
-        """It was reached. Where each had failed before that, the way to all of them was cut: none is avoided for it."""
+        """Record a successful connection to ``address``.
+
+        If every address had failed before, the client's own network was probably down, so all failures are forgotten.
+        """
         self._problems.pop(address, None)
         self._answered.add(address)
         if self._failed_in_a_row.issuperset(self.addresses):
@@ -76,12 +81,12 @@ class Endpoints:
         self._failed_in_a_row.clear()
 
     def note_problem(self, address: str, problem: str) -> None:
-        """It was reached, but is of no use at the moment."""
+        """Record why a reachable node cannot serve requests, for use in error messages."""
         self._problems[address] = problem
 
-    def note_failure(self, address: str, error: BaseException | str, now_s: float) -> None:
-        """It could not be reached, or was lost."""
-        self._problems[address] = error if isinstance(error, str) else in_words(error)
+    def note_failure(self, address: str, problem: str, now_s: float) -> None:
+        """Record that a connection to ``address`` failed or was lost. ``problem`` is shown in error messages."""
+        self._problems[address] = problem
         self._failed_at_s[address] = now_s
         self._failed_in_a_row.add(address)
 
@@ -90,11 +95,14 @@ class Endpoints:
         return failed_at_s is not None and now_s < failed_at_s + self._options.avoid_failed_s
 
     def failed_since(self, address: str, time_s: float) -> bool:
-        """For whoever asks one after the other: a node that hangs takes as long as it is avoided."""
+        """Return whether ``address`` has failed at or after ``time_s``.
+
+        Use this when trying all nodes in turn: timing out on one node can outlast ``failed_lately`` of another.
+        """
         return self._failed_at_s.get(address, -math.inf) >= time_s
 
     def situation(self) -> str:
-        """Who can be reached and who can't, for a person."""
+        """Describe which nodes are reachable, for an error message."""
         total = len(self.addresses)
         problems = ", ".join(f"{address} ({problem})" for address, problem in sorted(self._problems.items()))
         silent = [address for address in self.addresses if address not in self._problems.keys() | self._answered]
@@ -102,7 +110,7 @@ class Endpoints:
         situation = (
             f"{reachable} of {total} replicas reachable when last tried. Not reachable: {problems or 'none known'}."
         )
-        return f"{situation} No word yet from {', '.join(silent)}." if silent else situation
+        return f"{situation} No response yet from {', '.join(silent)}." if silent else situation
 
 
 def _is_address(text: str) -> bool:

@@ -1,4 +1,4 @@
-"""How long a node that owes an answer may be silent: asked whether it lives, then left; without I/O or a clock."""
+"""The client's failure detector: ping a node that is late with a reply, and disconnect if it stays silent (sans-IO)."""
 
 from __future__ import annotations
 
@@ -10,18 +10,20 @@ from replog.wire.link_progress import Flow
 
 SLOWER_TIMES = 4
 SLOWEST_TIMES = SLOWER_TIMES**2
-"""How many times ``hung_after_s`` a slow node is borne, and no more than that."""
+"""The maximum multiplier of ``hung_after_s`` for a slow node."""
 RESENT_TIMES = 2
-"""As many times, while what was said has not arrived: the kernel sends a packet that was lost again meanwhile."""
+"""The timeout multiplier while sent data is unacknowledged, which allows for a TCP retransmission."""
 STEPS_OF_A_SLOW_WAY = 3
-"""So often what was said comes nearer where the way is slow. The kernel of a machine takes one last piece for a process
-that hangs, too."""
+"""The network counts as slow once TCP has acknowledged more data in this many checks.
+
+One step is not enough, because the kernel also acknowledges some data for a hung process.
+"""
 PATIENT_S = 10.0
-"""So long a client remembers that a node was slow."""
+"""How long an increased timeout stays in effect."""
 
 
 class Verdict(enum.Enum):
-    """What is to be done about a node's silence."""
+    """The failure detector's decision: keep waiting, send a ping, or disconnect and try another node."""
 
     WAIT = "nothing"
     PING = "ask whether it lives"
@@ -29,12 +31,12 @@ class Verdict(enum.Enum):
 
 
 class Patience:
-    """How long a node that was asked whether it lives may take to say so.
+    """The adaptive timeout for the reply to a ping.
 
-    A node that runs a slow query or command says nothing meanwhile, just like one that hangs; which of the two it was,
-    is known when it lets the client in again. Were it left after the same time again, what it was asked would never be
-    answered. So each time that happens it is given four times as long, and the ordinary time again when that was not
-    needed for a while: a node that hangs is then noticed as soon as ever.
+    A node that runs a slow query or command is as silent as a hung one. The client learns the difference when that node
+    accepts a new connection. With a fixed timeout, the slow request would never complete. So the timeout is multiplied
+    by 4 each time this happens. It returns to normal once the increase has not been needed for 10 seconds, so that hung
+    nodes are detected quickly again.
     """
 
     def __init__(self, options: ClientOptions) -> None:
@@ -43,47 +45,47 @@ class Patience:
         self._times = 1
         self._until_s = -math.inf
         self._left: set[str] = set()
-        """Where a node was left for its silence, and has not let the client in since."""
+        """Addresses that timed out and have not completed a handshake since."""
 
     def on_left(self, address: str) -> None:
-        """The node there said nothing for too long."""
+        """Record that the client disconnected from ``address`` because the node did not respond."""
         self._left.add(address)
 
     def on_greeted(self, address: str, now_s: float) -> None:
-        """The node there lives."""
+        """Record a handshake. If this node timed out earlier, it was only slow, so increase the timeout."""
         if address in self._left:
             self._left.discard(address)
             self._times = min(SLOWER_TIMES * self.times(now_s), SLOWEST_TIMES)
             self._until_s = now_s + PATIENT_S
 
     def on_needed(self, now_s: float) -> None:
-        """A node that would have been left has answered: what patience there is lasts on."""
+        """Keep the increased timeout in effect, because a node answered later than the normal timeout allows."""
         if now_s < self._until_s:
             self._until_s = now_s + PATIENT_S
 
     def times(self, now_s: float) -> int:
-        """How many times the ordinary time."""
+        """Return the current timeout multiplier."""
         return self._times if now_s < self._until_s else 1
 
     def answer_s(self, times: int) -> float:
-        """From the Ping on."""
+        """Return the seconds allowed between a ping and its reply, for the multiplier ``times``."""
         return times * self._hung_after_s - self._ping_after_s
 
 
 class _Ping:
-    """A question that stands behind all that was said before it: a large command takes long over a slow uplink.
+    """Tracks the delivery of a ping, which may be queued behind a large command on a slow uplink.
 
-    So the time to answer begins when the node's machine has the question, and anew whenever it has more of what stands
-    before it. What is said later is no sign of life: a machine takes that for a process that hangs, too.
+    The reply timeout restarts whenever TCP acknowledges more of the data up to and including the ping. Acknowledgements
+    of later data do not count, because the kernel also accepts data for a hung process.
     """
 
     def __init__(self, now_s: float) -> None:
         self.since_s = now_s
-        """When it was asked, or last came nearer to the node."""
+        """When the ping was sent, or when delivery last made progress."""
         self.times = 1
-        """How many times the ordinary time the node has from then on, at least."""
+        """The minimum timeout multiplier that the delivery state calls for."""
         self._end = -1
-        """Of all that was said until then; known when it is looked at first, since the question is written by then."""
+        """The stream offset at the end of the ping. It is set at the first check, when the ping has been written."""
         self._delivered = 0
         self._steps = 0
 
@@ -95,15 +97,16 @@ class _Ping:
             self._delivered, self.since_s = flow.delivered, now_s
             self._steps += 1
             if self._steps >= STEPS_OF_A_SLOW_WAY:
-                self.times = SLOWEST_TIMES  # a packet that is lost there is missed for long
+                self.times = SLOWEST_TIMES  # Retransmitting a lost packet takes long on a slow network.
         if not flow.waiting or self._delivered >= self._end:
             self.times = 1
 
 
 class Silence:
-    """How long a node that owes an answer has said nothing. One that is only slow answers a Ping.
+    """Measures how long the connected node has been silent while a reply is outstanding, and decides when to ping or
+    disconnect.
 
-    The time to answer counts from the Ping: this program may have been busy elsewhere before.
+    The timeout counts from the ping, because the client's own process may have been busy before that.
     """
 
     def __init__(self, options: ClientOptions, patience: Patience) -> None:
@@ -114,7 +117,7 @@ class Silence:
         self._ping: _Ping | None = None
 
     def on_heard(self, bytes_received: int, now_s: float) -> None:
-        """It has said something, or owes nothing."""
+        """Restart the idle timer, because data has arrived or no reply is outstanding."""
         self._bytes_seen = bytes_received
         self._since_s = now_s
         self._ping = None

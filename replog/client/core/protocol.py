@@ -1,10 +1,8 @@
-"""What one client says to the nodes and hears from them, without I/O or a clock: its session, its reads and its
-connection as one machine.
+"""The complete client protocol as one sans-IO state machine: session, reads and connection state.
 
-Whoever holds the link (``traffic`` in programs, ``sim.clients.io_loop`` in simulated time) tells it what happens, sends what it
-hands out, and ends the link when it says so. So the simulator's clients are the clients that programs run.
-
-Never: open a link, read a clock, wait.
+An I/O loop reports events to ``ClientProtocol``, sends the messages that it returns, and closes the connection when
+instructed. Programs use ``replog.client.io_loop`` and the simulator uses ``replog.sim.clients.io_loop``, so the
+simulator tests the production client. This module must not open sockets, read a clock or block.
 """
 
 from __future__ import annotations
@@ -45,12 +43,14 @@ from .session import ClientSession
 
 
 class ClientProtocol:
-    """See the top of the module.
+    """Routes messages and timer events to a client's session, reads and connection state.
 
-    Parameters
-    ----------
-    wake: called with each call or read that is over.
-    new_secret: 16 random bytes for each session.
+    Args:
+        wake: Called with each call or read that has finished.
+        new_secret: Returns 16 random bytes, the secret of a new session.
+        endpoints: The known node addresses.
+        options: Timeouts and limits.
+        random: Source of the backoff jitter.
     """
 
     def __init__(
@@ -66,69 +66,72 @@ class ClientProtocol:
         self.connection = Connection(endpoints, options, random)
         self._endpoints = endpoints
         self.trace = ""
-        """Goes with the next group of commands; empty: none."""
+        """The W3C ``traceparent`` to send with the next batch of commands; empty if there is none."""
 
     @property
     def is_waited_for(self) -> bool:
-        """Whether anybody wants anything of a node."""
+        """Whether any command, read or request is outstanding."""
         return self.session.has_work or self.reads.has_work
 
     @property
     def deadline_s(self) -> float:
-        """When ``take`` has something to say though nothing happens."""
+        """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
         return min(self.session.deadline_s, self.reads.deadline_s)
 
     def end_all(self, why: str) -> None:
-        """Everybody who waits hears that nobody works for him any more."""
+        """Fail all outstanding calls and reads; ``why`` goes into the error message."""
         self.session.end_all(why)
         self.reads.end_all(why)
 
     def retire(self, why: str) -> None:
-        """Another cluster has taken the place of this one: only what was sent is asked about there."""
+        """Handle a replaced cluster: fail all reads and unsent commands, and keep resending only the sent commands."""
         self.session.retire(why)
         self.reads.end_all(why, ClusterReplaced)
 
     def leave(self) -> list[ClientMessage]:
-        """The program leaves: every call ends. Returns the last words, which close the session in the log."""
+        """Fail all calls because the client is closing. Return the final messages, which close the session."""
         closing = self.session.closing() if self.connection.is_linked else None
-        self.end_all("this client was left")
+        self.end_all("this client was closed")
         self.connection.on_left()
         return [] if closing is None else [closing]
 
     def meet(self, members: Iterable[tuple[int, str]], version: int) -> None:
-        """A node says who belongs and where they are: all of them can be asked."""
+        """Add the member addresses that a node reported to the known endpoints."""
         self._endpoints.learn((address for _, address in members), version)
 
     def read(self, read: Read) -> None:
-        """Ask; a linearizable read waits until what was given up before it is settled."""
+        """Queue a read. A linearizable read waits until the outcome of all previously abandoned commands is final."""
         read.behind = self.session.forsaken_through
         self.reads.add(read)
 
-    # --- a link's life ---
+    # --- connection lifecycle ---
 
     def limit(self, submission_bytes_max: int) -> None:
-        """The node takes no more than this at once."""
+        """Adopt the submission size limit that the connected node announced."""
         self.session.limit(submission_bytes_max)
         self.reads.limit(submission_bytes_max)
 
     def on_greeted(self, node: int, now_s: float, name: str = "", *, is_leading: bool = True) -> None:
-        """The link stands; ``name``: what the node calls this client; ``is_leading``: what it says of itself."""
+        """Handle a completed handshake. ``name`` is the client identity and ``is_leading`` the role that the node
+        reported.
+        """
         self.connection.on_greeted(node, now_s)
         self.session.on_connected(node, name, is_leading=is_leading)
 
-    def on_lost(self, error: BaseException | None, now_s: float) -> None:
-        """Nothing more comes or leaves over this link; ``error`` as in ``Connection.on_lost``."""
+    def on_lost(self, problem: str | BaseException | None, now_s: float) -> None:
+        """Handle the end of the connection. ``problem`` is the reason, or None if the client closed it."""
         self.session.on_disconnected()
         self.reads.on_disconnected()
-        self.connection.on_lost(error, now_s)
+        self.connection.on_lost(problem, now_s)
 
-    # --- what is said ---
+    # --- messages ---
 
     def take(self, now_s: float) -> list[ClientMessage]:
-        """Everything that may leave now."""
+        """Return all messages that may be sent now."""
         session = self.session
         submissions = session.take_submissions(now_s)
-        if self.trace and submissions and 0 < submissions[-1].session == session.number:  # else it opens or ends one
+        # Attach the trace only to commands, not to a request that opens or closes a session.
+        if self.trace and submissions and 0 < submissions[-1].session == session.number:
             submissions[-1], self.trace = msgspec.structs.replace(submissions[-1], trace=self.trace), ""
         messages: list[ClientMessage] = [*submissions]
         if session.is_barred and self.reads.is_held(session.answered_below):
@@ -138,8 +141,8 @@ class ClientProtocol:
         return messages
 
     def on_messages(self, messages: Iterable[NodeMessage], now_s: float) -> bool:
-        """What a node says, in its order. Returns whether to end the link, because the leader is elsewhere."""
-        is_sent_away = False
+        """Handle a node's messages in order. Return True if the client must disconnect to follow a redirect."""
+        is_redirected = False
         for message in messages:
             match message:
                 case Replies():
@@ -149,7 +152,7 @@ class ClientProtocol:
                 case SessionOpened() | SessionGone() | SequenceGap() | SubmissionRefused() | SlotTiming():
                     self.session.on_message(message, now_s)
                 case NotLeader():
-                    is_sent_away |= self._on_not_leader(message, now_s)
+                    is_redirected |= self._on_not_leader(message, now_s)
                     continue
                 case QueryRefused():
                     self.reads.on_refused(message, now_s)
@@ -160,10 +163,10 @@ class ClientProtocol:
                 case Pong() | Entries() | StatePiece():
                     pass
             self.connection.on_message(message)
-        return is_sent_away
+        return is_redirected
 
     def _on_not_leader(self, message: NotLeader, now_s: float) -> bool:
-        """Go where the leader is; where nobody knows it, wait to be told."""
+        """Return True to follow the redirect. If no leader is known, stay connected until the node announces one."""
         self.session.on_message(message, now_s)
         if self.connection.on_not_leader(message, now_s):
             return True
@@ -171,25 +174,25 @@ class ClientProtocol:
             self.reads.on_leads(now_s)
         return False
 
-    # --- deadlines, and nodes that hang ---
+    # --- timeouts and failure detection ---
 
     def end_overdue(self, now_s: float) -> None:
-        """A few times a second, however many wait: a timer a call would cost more than the call."""
+        """Fail the calls and reads whose deadline has passed. This is polled, because a timer per call is too slow."""
         self.session.end_overdue(now_s, self.connection.situation)
         self.reads.end_overdue(now_s, self._situation)
 
     def _situation(self) -> str:
-        """Why a read has no answer."""
+        """Explain why a read timed out, for its error message."""
         if self.reads.is_held(self.session.answered_below):
-            return "It waited for a command of this client that was given up and has no answer yet."
+            return "The read waited for an earlier command of this client that was given up and has no answer yet."
         return self.connection.situation()
 
     def judge(self, flow: Flow, now_s: float) -> Verdict:
-        """As often: is the node at the other end worth waiting for?"""
+        """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if not self.connection.is_linked:
             return Verdict.WAIT
         return self.connection.judge(flow, now_s, is_waiting=self.is_waited_for)
 
     def ping(self) -> Ping:
-        """Asks a silent node whether it lives."""
+        """Return a keepalive ping for an unresponsive node."""
         return Ping(self.reads.take_id())

@@ -1,4 +1,4 @@
-"""Commands that have a number and no answer, and calls that wait for numbers: a session's two queues."""
+"""A session's two queues: ``Backlog`` for unsent calls, and ``Pending`` for numbered commands that await a reply."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from replog.apply.outcomes import Replies
 from replog.client.call import Call, Receipt, Timing
 
 Place = tuple[int, int]
-"""Where a command stands among all of one client: which session's it is, and its number there."""
+"""A command's position among all commands of a client: (session generation, sequence number)."""
 
 _new_tuple = tuple.__new__
-"""A named tuple's own constructor is Python that calls this, at twice the cost."""
+"""Creates a named tuple at half the cost of its own constructor, which is a Python wrapper around this."""
 
 
 class Pending:
-    """What is under way in a session, by number. Replies may come out of turn, so there may be holes."""
+    """The in-flight commands of a session, by sequence number. Replies may arrive out of order and leave holes."""
 
     def __init__(self) -> None:
         self.calls: dict[int, Call] = {}
-        """Ascending, since numbers are given in order and never again."""
+        """The call of each sequence number, in ascending order."""
         self.bytes = 0
         self.next_sequence = 1
         self._first = 1
-        """Goes up only: a dict steps over all that has left it at the front, each time that it is asked for its first
-        entry."""
+        """Caches the lowest key of ``calls``. Asking the dict would rescan all deleted entries at its front each time.
+        """
         self.timing: tuple[int, Timing] | None = None
-        """Where the time of a slot went, as was told last."""
+        """The slot and latency breakdown of the latest ``SlotTiming`` message."""
         self.doubtful: set[int] = set()
-        """Numbers that somebody else than the leader that was asked last may have."""
+        """Sequence numbers that a node other than the current leader may hold."""
         self.forsaken_through = 0
-        """The last number whose caller has gone without an answer."""
+        """The highest sequence number whose caller gave up before the reply."""
         self.let_go_from = 0
-        """From here on something has no answer, may be done, and is sent no more; 0: nothing."""
+        """The lowest unanswered sequence number that is no longer resent but may still run; 0 if there is none."""
         self.life = 0
-        """How often numbers have begun anew."""
+        """The session generation: how often the sequence numbers have restarted."""
 
     @property
     def first(self) -> int:
-        """Everything below this number has been answered, or is sent no more."""
+        """The lowest sequence number in flight, or ``next_sequence`` if there is none."""
         if not self.calls:
             self._first = self.next_sequence
         while self._first < self.next_sequence and self._first not in self.calls:
@@ -48,16 +48,16 @@ class Pending:
 
     @property
     def first_open(self) -> int:
-        """Everything below this number has been answered, or is surely not done."""
+        """Every command below this sequence number has been answered or can no longer run."""
         return min(self.first, self.let_go_from or self.first)
 
     def forsake(self, call: Call) -> None:
-        """Its caller goes without an answer."""
+        """Record that the caller of ``call`` gave up before all replies arrived."""
         if call.is_sent and call.left:
             self.forsaken_through = max(self.forsaken_through, call.first_sequence + len(call.payloads) - 1)
 
     def settle(self, message: Replies, wake: Callable[[Call], None]) -> None:
-        """The hot loop of a client: everything that is done per reply is done here."""
+        """Store each reply in its call and wake the calls that are complete. This is the client's hot loop."""
         calls = self.calls
         sequence, slot, offset = message.first_sequence, message.slot, message.first_offset
         session, failed = message.session, frozenset(message.failed)
@@ -85,7 +85,7 @@ class Pending:
         return [sequence for sequence in self.calls if sequence >= first]
 
     def runs(self, sequences: Iterable[int]) -> Iterator[tuple[int, list[bytes]]]:
-        """Payloads of ascending numbers, as the first number and the payloads of each stretch without a hole."""
+        """Group ascending sequence numbers into consecutive runs, and yield each run's first number and payloads."""
         first, run = 0, list[bytes]()
         for sequence in sequences:
             if sequence != first + len(run):
@@ -98,11 +98,11 @@ class Pending:
             yield first, run
 
     def calls_of(self, sequences: Iterable[int]) -> list[Call]:
-        """The calls of these numbers, each once, in order."""
+        """Return the distinct calls that own these sequence numbers, in order."""
         return list({call.first_sequence: call for call in map(self.calls.__getitem__, sequences)}.values())
 
     def is_whole_and_certain(self, call: Call) -> bool:
-        """Whether none of the call has been answered, and nobody but the leader that was asked last may have it."""
+        """Return whether all commands of ``call`` are unanswered and none of them is doubtful."""
         numbers = range(call.first_sequence, call.first_sequence + len(call.payloads))
         return self.doubtful.isdisjoint(numbers) and all(number in self.calls for number in numbers)
 
@@ -110,21 +110,21 @@ class Pending:
         self.doubtful.update(self.calls)
 
     def take_back(self, sequences: Iterable[int]) -> None:
-        """Let go of numbers that will not be sent again, and were not done."""
+        """Remove commands that definitely did not run and will not be resent under these numbers."""
         for sequence in sequences:
             call = self.calls.pop(sequence)
             self.bytes -= len(call.payloads[sequence - call.first_sequence])
             self.doubtful.discard(sequence)
 
     def let_go(self, sequences: Iterable[int]) -> None:
-        """The same of numbers that may be done yet, in ascending order."""
+        """Stop resending commands that may still run. ``sequences`` must be in ascending order."""
         sequences = list(sequences)
         if sequences:
             self.let_go_from = min(sequences[0], self.let_go_from or sequences[0])
             self.take_back(sequences)
 
     def restart(self) -> None:
-        """Numbers begin anew, in another session."""
+        """Clear the queue and restart the sequence numbers at 1 for a new session."""
         self.calls.clear()
         self.doubtful.clear()
         self.bytes = self.forsaken_through = self.let_go_from = 0
@@ -133,12 +133,12 @@ class Pending:
 
 
 class Backlog:
-    """Calls that have no numbers: definitely not done."""
+    """The calls that have no sequence numbers yet, and so definitely have not run."""
 
     def __init__(self) -> None:
         self.calls: deque[Call] = deque()
         self.commands = 0
-        """Of those whose callers have not gone."""
+        """The number of queued commands, not counting cancelled calls."""
         self.is_any_gone = False
 
     def add(self, call: Call) -> None:
@@ -147,25 +147,27 @@ class Backlog:
         call.is_queued = True
 
     def forget(self, call: Call) -> None:
-        """Its caller has gone: there is room for another one at once, and ``drop_unwanted`` does the rest."""
+        """Release the queue capacity of a cancelled call. ``drop_unwanted`` removes the call later."""
         if call.is_queued:
             call.is_queued = False
             self.commands -= len(call.payloads)
             self.is_any_gone = True
 
     def put_back(self, call: Call) -> None:
-        """To the front, without its numbers, which are of a session that ends; if anybody still waits for it."""
+        """Requeue a call at the front, without the numbers of its old session, if its caller is still waiting."""
         if call.is_waited_for:
             call.first_sequence = 0
             self.add(call)
             self.calls.rotate(1)
 
     def number(self, pending: Pending, commands_max: float, bytes_max: float) -> list[bytes]:
-        """Give numbers to what waits, as long as less than this is under way; returns the payloads in order."""
+        """Number queued calls and move them to ``pending`` until an in-flight limit is reached. Return their payloads
+        in order.
+        """
         payloads: list[bytes] = []
-        waiting, under_way = self.calls, pending.calls
-        sequence, under_way_bytes, taken = pending.next_sequence, pending.bytes, 0
-        while waiting and len(under_way) < commands_max and under_way_bytes < bytes_max:
+        waiting, in_flight = self.calls, pending.calls
+        sequence, in_flight_bytes, taken = pending.next_sequence, pending.bytes, 0
+        while waiting and len(in_flight) < commands_max and in_flight_bytes < bytes_max:
             call = waiting.popleft()
             if not call.is_queued:
                 continue
@@ -175,16 +177,16 @@ class Backlog:
                 continue
             call.first_sequence = sequence
             for payload in call.payloads:
-                under_way[sequence] = call
-                under_way_bytes += len(payload)
+                in_flight[sequence] = call
+                in_flight_bytes += len(payload)
                 sequence += 1
             payloads += call.payloads
-        pending.next_sequence, pending.bytes = sequence, under_way_bytes
+        pending.next_sequence, pending.bytes = sequence, in_flight_bytes
         self.commands -= taken
         return payloads
 
     def clear(self) -> list[Call]:
-        """Let go of all of them, and return them."""
+        """Remove and return all calls."""
         calls, self.calls = self.calls, deque()
         self.commands, self.is_any_gone = 0, False
         for call in calls:
@@ -192,7 +194,7 @@ class Backlog:
         return list(calls)
 
     def drop_unwanted(self) -> None:
-        """Forget what waits for nobody."""
+        """Remove the calls that were cancelled or have already failed."""
         for call in self.clear():
             if call.is_waited_for:
                 self.add(call)

@@ -1,11 +1,10 @@
-"""Reads, and questions to the connected node: whatever may be asked again as often as it takes. Without I/O or a clock.
+"""Queries and administrative requests, which unlike commands are retried without sequence numbers (sans-IO).
 
-A read that a node refuses, or that nobody answers, goes to the next node or waits for the next attempt; only its
-deadline ends it.
+A read that is refused or unanswered is retried, on another node if necessary, until its deadline.
 
-Whoever got no answer to a command asks whether it was done, and the client is still sending it. So a linearizable read
-is held back until every command whose caller has gone is answered, or can't be done any more: else "not done" would be
-true, and done after it.
+A caller whose command timed out may read the state to see whether the command ran, while the client is still resending
+it. So a linearizable read is held back until every abandoned command has been answered or can no longer run. Otherwise
+the read could report that a command did not run, just before it does.
 """
 
 from __future__ import annotations
@@ -44,26 +43,28 @@ from .session_identity import COMMAND_ENVELOPE_BYTES
 
 _ALL: Final = (2**63, 0)
 _REFUSALS: Final[dict[str, type[Refused]]] = {NOT_ALLOWED: NotAllowed, REPLACED: ClusterReplaced}
-"""By their codes; any other one is just that."""
+"""The exception type for each refusal code. Other codes map to ``Refused``."""
 QUERY_BYTES = 2**16
-"""Reads that wait together travel in messages of about this size."""
+"""Queued reads are batched into messages of about this many bytes."""
 
 
 class Answer(NamedTuple):
-    """What a read brought back.
+    """The result of ``Client.read``. Also available as ``QueryResult``.
 
-    Parameters
-    ----------
-    reply: the state machine's answer.
-    applied_through: the last slot that the state it was read from had run.
+    Attributes:
+        reply: The value that the state machine's ``query`` method returned.
+        applied_through: The last slot that the answering node had applied.
     """
 
     reply: bytes
     applied_through: int
 
 
+QueryResult = Answer
+
+
 class Asked(Parked):
-    """What somebody waits for, until a deadline."""
+    """Base class of a read or request that a caller waits for until a deadline."""
 
     __slots__ = ("deadline_s", "error")
 
@@ -73,17 +74,19 @@ class Asked(Parked):
         self.error: ReplogError | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """What it ends with where nobody answers; ``kind`` says that nothing was done."""
+        """Return the error for a request that got no reply. ``kind`` is the type to use if it cannot have had an
+        effect.
+        """
         return kind(why)
 
     def leave(self, raise_cancel: object = None) -> Any:
-        """Nobody waits for it: its time is over."""
+        """Expire the request, because its caller was cancelled."""
         self.deadline_s = -math.inf
         return super().leave(raise_cancel)
 
 
 class Read(Asked):
-    """One read of one caller."""
+    """One query of the state machine, with its result."""
 
     __slots__ = ("answer", "behind", "is_stale", "request")
 
@@ -92,7 +95,7 @@ class Read(Asked):
         self.request = request
         self.is_stale = is_stale
         self.behind: Place = (0, 0)
-        """It is asked when this command of the same client has been answered."""
+        """The position of the client's command that must be answered before this read is sent."""
         self.answer: Answer | None = None
 
 
@@ -101,7 +104,10 @@ Answering = Status | TransferAnswer | ChangeMembersAnswer
 
 
 class Question(Asked):
-    """A question to whatever node is connected, or to the leader. ``after``: the same one, refused for the moment."""
+    """A status, leadership transfer or membership request, with its reply.
+
+    ``after`` is the previous attempt of the same request, if that was temporarily refused.
+    """
 
     __slots__ = ("answer", "is_doubtful", "is_sent", "message")
 
@@ -109,35 +115,39 @@ class Question(Asked):
         super().__init__(deadline_s)
         self.message = message
         self.is_sent = False
-        """Over the link that there is."""
+        """Whether the request was sent on the current connection."""
         self.is_doubtful: bool = after is not None and after.is_doubtful
-        """Sent over an earlier one, and whether it was heard there is not known."""
+        """Whether the request was sent on an earlier connection and may have been received there."""
         self.answer: Answering | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """A request that a leader may have heard may be done yet, unless it only asks."""
-        if (self.is_sent or self.is_doubtful) and not self._only_asks:
-            return OutcomeUnknown.of_request(f"it was asked for and may be done: {why}")
+        """Return ``OutcomeUnknown`` if a leader may have received a request with side effects, else an error of
+        ``kind``.
+        """
+        if (self.is_sent or self.is_doubtful) and not self._is_read_only:
+            return OutcomeUnknown.of_request(f"the request was sent and may take effect: {why}")
         return kind(why)
 
     def refused(self, error: ReplogError) -> ReplogError:
-        """What a refusal means: nothing for another leader that was asked before it, over a link that was lost."""
-        if self.is_doubtful and not self._only_asks:
-            return OutcomeUnknown.of_request(f"it was asked for over a link that was lost, and may be done: {error}")
+        """Return ``error``, or ``OutcomeUnknown`` if an earlier leader may have accepted the request that this one
+        refused.
+        """
+        if self.is_doubtful and not self._is_read_only:
+            return OutcomeUnknown.of_request(f"the request was sent on a lost connection and may take effect: {error}")
         return error
 
     @property
-    def _only_asks(self) -> bool:
+    def _is_read_only(self) -> bool:
         return isinstance(self.message, StatusRequest) or getattr(self.message, "is_dry_run", False)
 
 
 class Reads:
-    """Everything asked and not answered.
+    """The outstanding reads and administrative requests of one client.
 
-    Parameters
-    ----------
-    wake: called with each read or question that is over.
-    random: of the pauses between attempts.
+    Args:
+        wake: Called with each read or request that has finished.
+        options: The in-flight limit and retry delays.
+        random: Source of the backoff jitter.
     """
 
     def __init__(self, wake: Callable[[Asked], None], options: ClientOptions, random: random_module.Random) -> None:
@@ -150,19 +160,19 @@ class Reads:
         self._questions: dict[int, Question] = {}
         self._retry = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         self._retry_stale = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
-        """Whether anybody leads is nothing to them."""
+        """Stale reads have their own backoff, because they do not need a leader."""
         self._next_id = 1
         self._next_deadline_s = math.inf
-        """As in ``Callers``."""
+        """Lower bound of all deadlines. The requests are scanned only once it has passed."""
 
     @property
     def has_work(self) -> bool:
-        """Whether anybody waits for an answer."""
+        """Whether any read or request is outstanding."""
         return bool(self._sent or self._linearizable or self._stale or self._questions)
 
     @property
     def deadline_s(self) -> float:
-        """When there will be something to send although nothing happens before; infinite if never."""
+        """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
         stale_at_s = self._retry_stale.at_s if self._stale else math.inf
         return min(stale_at_s, self._retry.at_s) if self._linearizable or self._questions else stale_at_s
 
@@ -172,7 +182,7 @@ class Reads:
         return first
 
     def limit(self, submission_bytes_max: float) -> None:
-        """See ``ClientSession.limit``."""
+        """Fail queued reads that exceed the connected node's size limit with ``CommandTooLarge``."""
         request_bytes_max = submission_bytes_max - COMMAND_ENVELOPE_BYTES
         for reads in (self._stale, self._linearizable):
             for read in [read for read in reads if len(read.request) > request_bytes_max]:
@@ -185,11 +195,11 @@ class Reads:
         (self._stale if read.is_stale else self._linearizable).append(read)
 
     def _put_back(self, read: Read) -> None:
-        """Before those that were never sent: they may have to wait."""
+        """Requeue a read at the front, because newer reads may be held back."""
         (self._stale if read.is_stale else self._linearizable).appendleft(read)
 
     def forsake(self) -> None:
-        """Whoever waited for one was cancelled: it ends with the next look."""
+        """Make the next ``end_overdue`` scan all reads, so that it drops one whose caller was cancelled."""
         self._next_deadline_s = -math.inf
 
     def ask(self, question: Question) -> None:
@@ -200,24 +210,26 @@ class Reads:
         self._questions.pop(question.message.request, None)
 
     def is_held(self, answered_below: Place) -> bool:
-        """Whether the next one waits for a command of the same client."""
+        """Return whether the next linearizable read is waiting for one of this client's commands."""
         return bool(self._linearizable) and self._linearizable[0].behind >= answered_below
 
     def end_held(self, answered_below: Place) -> None:
-        """End those that wait for a command of which no node will tell this client what became."""
-        told = (
-            "a command of this client that was given up may be done yet: its session was opened under another name, "
-            "which this client had then, so it can't end it. Make a new client."
+        """Fail the reads that wait for a command whose outcome this client can never learn."""
+        reason = (
+            "an abandoned command of this client may still be applied. Its session was opened under another name "
+            "(client identity), so this client cannot close it. Create a new client."
         )
         self._end(
-            lambda each: isinstance(each, Read) and not each.is_stale and each.behind >= answered_below, told, Refused
+            lambda each: isinstance(each, Read) and not each.is_stale and each.behind >= answered_below, reason, Refused
         )
 
-    # --- what to send ---
+    # --- sending ---
 
     def take(self, now_s: float, answered_below: Place = (0, 1), *, is_accepting: bool) -> list[ClientMessage]:
-        """What may be sent now; what only a leader answers, only to a node that is believed to be one.
-        ``answered_below``: of the client's commands."""
+        """Return the messages to send now. Requests that need a leader are sent only if ``is_accepting``.
+
+        ``answered_below`` is the position before which all of this client's commands have a final outcome.
+        """
         messages: list[ClientMessage] = []
         if self._stale and self._retry_stale.may_send(now_s):
             messages += self._queries(self._stale, _ALL, is_stale=True)
@@ -234,7 +246,7 @@ class Reads:
                 yield question.message
 
     def _queries(self, reads: deque[Read], answered_below: Place, *, is_stale: bool) -> Iterator[Query]:
-        """The rest follows when some of them are answered: a link takes only so much."""
+        """Batch queued reads into ``Query`` messages, up to the limit on bytes in flight."""
         while reads and reads[0].behind < answered_below and self._sent_bytes < self._sent_bytes_max:
             together = [reads.popleft()]
             together_bytes = len(together[0].request)
@@ -252,18 +264,17 @@ class Reads:
             yield Query(first, is_stale, [read.request for read in together])
 
     def on_disconnected(self) -> None:
-        """Nothing that was asked there will be answered."""
+        """Requeue all unanswered reads and requests for the next connection."""
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         for read in reversed(sent.values()):
             self._put_back(read)
         for question in self._questions.values():
             question.is_doubtful, question.is_sent = question.is_doubtful or question.is_sent, False
 
-    # --- what comes back ---
+    # --- messages from the node ---
 
     def on_leads(self, now_s: float) -> None:
-        """The node says that it leads: what it did not answer is asked again, less and less often where it says so and
-        answers nothing all the same."""
+        """Resend all unanswered requests because the node became leader, with backoff if that keeps failing."""
         self.on_disconnected()
         self._retry.hurry(now_s)
 
@@ -287,7 +298,7 @@ class Reads:
             self._retry.succeed()
 
     def on_refused(self, message: QueryRefused, now_s: float) -> None:
-        """Not answered, and asked again: of another leader, or after a pause. Who lacks the role is told so."""
+        """Requeue refused reads for another leader or a later retry. Fail them if the client lacks the role."""
         for number in reversed(range(message.first_id, message.first_id + message.count)):
             read = self._sent.pop(number, None)
             if read is None:
@@ -304,7 +315,7 @@ class Reads:
                     self._retry.pause(now_s)
 
     def on_reply(self, message: Answering | RequestRefused) -> None:
-        """A node has answered a question; one that does not lead has only said so."""
+        """Complete an administrative request, or keep it for resending if the node is not the leader."""
         question = self._questions.get(message.request)
         if question is None:
             return
@@ -318,10 +329,10 @@ class Reads:
             question.answer = message
         self._wake(question)
 
-    # --- ends ---
+    # --- failing requests ---
 
     def end_overdue(self, now_s: float, situation: Callable[[], str]) -> None:
-        """End what was asked and not answered by its deadline; ``situation`` says why, for a person."""
+        """Fail the requests whose deadline has passed. ``situation`` describes the connection for the error message."""
         if now_s < self._next_deadline_s:
             return
         asked = self._asked()
@@ -330,13 +341,13 @@ class Reads:
             self._end(lambda each: each.deadline_s <= now_s, f"no answer in time. {situation()}")
 
     def end_all(self, why: str, kind: type[ReplogError] = Unavailable) -> None:
-        """End everything: nobody sends it any more."""
+        """Fail all outstanding reads and requests; ``why`` goes into the error message."""
         self._end(lambda _: True, f"no answer, because {why}.", kind)
 
-    def _end(self, is_over: Callable[[Asked], bool], told: str, kind: type[ReplogError] = Unavailable) -> None:
+    def _end(self, is_over: Callable[[Asked], bool], reason: str, kind: type[ReplogError] = Unavailable) -> None:
         for asked in self._asked():
             if is_over(asked):
-                asked.error = asked.ended(told, kind)
+                asked.error = asked.ended(reason, kind)
                 self._wake(asked)
         self._sent = {number: read for number, read in self._sent.items() if read.error is None}
         self._sent_bytes = sum(len(read.request) for read in self._sent.values())
@@ -349,11 +360,11 @@ class Reads:
 
 
 def refused(message: QueryRefused | RequestRefused) -> ReplogError:
-    """What a refusal that no pause helps against is for whoever asked."""
+    """Convert a permanent refusal to the exception that the caller gets."""
     return _REFUSALS.get(message.code, Refused)(message.reason)
 
 
 def query_failed(text: bytes) -> CommandFailed:
-    """What a query that raised on the node is for whoever asked."""
-    told = text.decode(errors="replace")
-    return CommandFailed(f"the query failed in the state machine: {told}", text=told)
+    """Convert the error text of a query that raised in the state machine to ``CommandFailed``."""
+    reason = text.decode(errors="replace")
+    return CommandFailed(f"the query failed in the state machine: {reason}", text=reason)

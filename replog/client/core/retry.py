@@ -1,9 +1,4 @@
-"""When a session that was not taken may ask again, and how much of it.
-
-How long to wait before something is tried again; one rule for whatever a client repeats.
-
-Which of a session's commands are sent again, and how many of them at once.
-"""
+"""Retry policy: exponential backoff with jitter, probing after a refusal, and slow start for resent commands."""
 
 from __future__ import annotations
 
@@ -14,13 +9,12 @@ from .queues import Pending
 
 
 class Backoff:
-    """Pauses that double up to a limit, each cut by a random part, so that many who were refused together do not come
-    back together.
+    """Exponential backoff with jitter, so that clients that were refused together do not retry together.
 
-    Parameters
-    ----------
-    first_s, max_s: the first pause and the longest one, before the random part is cut off.
-    random: where the random part comes from.
+    Args:
+        first_s: The initial delay, before jitter.
+        max_s: The maximum delay, before jitter.
+        random: Source of the jitter.
     """
 
     def __init__(self, first_s: float, max_s: float, random: random_module.Random) -> None:
@@ -30,21 +24,21 @@ class Backoff:
         self._random = random
 
     def next_s(self) -> float:
-        """The pause before the next attempt: between half of it and all of it."""
+        """Return 50% to 100% of the current delay, in seconds, and double the delay for the next attempt."""
         pause_s = self._pause_s
         self._pause_s = min(2 * pause_s, self._max_s)
         return pause_s * self._random.uniform(0.5, 1.0)
 
     def reset(self) -> None:
-        """Something came of it: the next pause is a first one again."""
+        """Return to the initial delay after a success."""
         self._pause_s = self._first_s
 
 
 class Retry:
-    """The pauses of a session between attempts that come to nothing.
+    """The backoff state of a session or of a queue of reads.
 
-    What is refused is sent again after a pause that grows until something is taken, and then not all of it but its
-    first submission alone: the *probe*. A leader that has no room for one command need not be sent thousands.
+    After a refusal the client waits, with a delay that grows until a request is accepted. A session then resends only
+    its first submission, the *probe*, so that an overloaded leader is not flooded with thousands of commands.
     """
 
     __slots__ = ("_backoff", "_has_hurried", "at_s", "is_probing", "is_troubled", "probe")
@@ -53,29 +47,29 @@ class Retry:
         self._backoff = backoff
         self._has_hurried = False
         self.at_s = math.inf
-        """When the pause is over; infinite if there is none."""
+        """When the current delay ends; infinity if there is none."""
         self.is_troubled = False
-        """Something was tried again, and nothing has come of it so far."""
+        """Whether an attempt has failed and none has succeeded since."""
         self.is_probing = False
-        """Until the probe is answered nothing is sent behind it."""
+        """Whether further commands are held back until the probe is answered."""
         self.probe = 0
-        """The first number of the probe that is under way; 0 if none is."""
+        """The first sequence number of the probe in flight; 0 if there is none."""
 
     def pause(self, now_s: float) -> None:
-        """It was in vain. Several answers to what left together are one failure."""
+        """Start a backoff delay after a failure. Further failures during the delay do not extend it."""
         self.is_troubled = True
         if self.at_s == math.inf:
             self.at_s = now_s + self._backoff.next_s()
 
     def may_send(self, now_s: float) -> bool:
-        """Whether there is no pause; one that is over ends here."""
+        """Return whether sending is allowed now, and clear a delay that has elapsed."""
         if now_s < self.at_s < math.inf:
             return False
         self.at_s = math.inf
         return True
 
     def hurry(self, now_s: float) -> None:
-        """Again at once; but where that has been in vain before, after a pause, and with a probe."""
+        """Allow one immediate retry. If that was already tried without success, back off and probe instead."""
         if self._has_hurried:
             self.pause(now_s)
             self.begin_probing()
@@ -86,7 +80,7 @@ class Retry:
         self.probe = 0
 
     def succeed(self) -> None:
-        """A leader has taken something."""
+        """Reset the backoff because a request was accepted."""
         self._backoff.reset()
         self._has_hurried = self.is_troubled = self.is_probing = False
         self.at_s = math.inf
@@ -94,40 +88,42 @@ class Retry:
 
 
 class Resending:
-    """From where on a node has to be sent something again.
+    """Tracks which pending commands must be resent, and limits how many are resent at a time.
 
-    A replica that has no room for everything runs the beginning of it and asks for the rest (``SequenceGap``). If the
-    whole rest were sent each time, a thousand commands that are run one by one would be sent half a million times. So
-    only twice as many leave as were run of those that left last; what is behind them is *held back* until they are
-    answered, and each answer to all of them doubles the number again (slow start: Jacobson, "Congestion avoidance and
-    control", SIGCOMM 1988).
+    A replica without capacity for a whole submission runs a prefix and requests the rest (``SequenceGap``). If the
+    whole rest were resent each time, 1,000 commands that run one by one would be sent 500,000 times. So the window is
+    twice the number of commands that ran in the last round. Later commands are *held back* until the window is
+    answered, and each fully answered window doubles it (slow start: Jacobson, "Congestion avoidance and control",
+    SIGCOMM 1988).
     """
 
     __slots__ = ("_acknowledged_below", "_before", "_began", "_room", "due_from", "held_from")
 
     def __init__(self) -> None:
         self.due_from = 0
-        """Where what is to be sent again begins; 0: nothing is."""
+        """The first sequence number to resend; 0 if nothing is due."""
         self.held_from = 0
-        """From here on the connected node has not been sent what is pending, or has refused it; 0: there is none."""
+        """The first pending command that the connected node has refused or has not been sent; 0 if there is none."""
         self._began = self._acknowledged_below = 0
-        """Where it began last time, and what was acknowledged below then."""
+        """The first sequence number of the last resend, and the acknowledgement that was sent with it."""
         self._before = (0, 0)
-        """The two, as they were before that."""
+        """The previous values of these two fields, for ``withdraw``."""
         self._room = math.inf
-        """So many are sent at once."""
+        """The window: the number of commands to resend at a time."""
 
     def ask_again(self, first: int) -> None:
-        """What is pending from this number on is to be sent, and is not under way to this node; nor is what was held
-        back before it, which nothing else would call for any more."""
+        """Schedule pending commands from ``first`` on for resending, with any earlier held-back ones, which would
+        otherwise be stranded.
+        """
         self.due_from = self.held_from = min(first, self.due_from or first, self.held_from or first)
 
     def on_gap(self, expected: int, acknowledged_below: int, pending: Pending) -> bool:
-        """What is pending from ``expected`` on was not run. Returns whether it was sent again in vain before.
+        """Handle a report that the commands from ``expected`` on did not run. Return whether the last resend made no
+        progress.
 
-        Once for all that is told about what left before; each copy answered by another one would never end. What is
-        pending below ``expected`` was run, and its replies went to an earlier link: it is asked for, too, since there
-        may be no room for more until they have come.
+        Reports about submissions older than the last resend are ignored; resending for each would never end. Pending
+        commands below ``expected`` did run, but their replies went to an earlier connection. They are resent too,
+        because the replica may have no capacity until those replies are acknowledged.
         """
         if acknowledged_below < self._acknowledged_below or expected not in pending.calls:
             return False
@@ -137,7 +133,7 @@ class Resending:
         return expected == self._began
 
     def on_answered(self, pending: Pending) -> None:
-        """If all that was sent has its answer, what was held back is next, and more of it."""
+        """Once all resent commands are answered, double the window and schedule the held-back commands."""
         if pending.first >= self.held_from:
             self._room *= 2
             if pending.calls:
@@ -146,10 +142,10 @@ class Resending:
                 self.held_from = 0
 
     def begin(self, pending: Pending, *, is_probe: bool) -> list[int]:
-        """The numbers that are sent again now. Of a probe the first answer calls for the rest.
+        """Return the sequence numbers to resend now. After a probe, its first reply triggers the rest.
 
-        What was asked for and has been answered by now needs nothing: what came behind it was answered as well, or is
-        asked for again.
+        If the requested command has been answered meanwhile, nothing is resent: each later command was answered too, or
+        gets its own ``SequenceGap``.
         """
         again = pending.from_number(self.due_from)
         is_needless = not again or (again[0] != self.due_from and not self.held_from)
@@ -169,6 +165,8 @@ class Resending:
         return again
 
     def withdraw(self) -> None:
-        """What was to begin is not sent: an answer to what left before it is about the newest there is."""
+        """Undo ``begin`` for commands that were not sent after all, so that reports about the previous resend still
+        count.
+        """
         self._began, self._acknowledged_below = self._before
         self.due_from = self.held_from = 0

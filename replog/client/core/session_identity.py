@@ -1,4 +1,4 @@
-"""One session of a client, as the log knows it, and what is submitted in its name."""
+"""The id and secret of one client session, and the encoding of its submissions."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from replog.errors import OutcomeUnknown, ReplogError, SessionExpired
 from replog.wire.client_messages import Submit
 
 PIECE_COMMANDS_MAX = 4_096
-"""One submission never makes a turn of a replica long."""
+"""The maximum commands per submission, so that one submission cannot stall a replica's event loop."""
 COMMAND_ENVELOPE_BYTES = 80
-"""What a submission of one command may add to its payload."""
+"""The maximum encoding overhead of a submission that holds one command."""
 _PAYLOAD_OVERHEAD_BYTES = 5
 _ENVELOPE_BYTES = 60
 
@@ -19,12 +19,15 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class Identity:
-    """A session's id, 0 until the log has given one, and the secret that makes it this client's.
+    """A session's id and secret. The id is 0 until the log assigns one.
 
-    ``is_timed``: the leader is to say where the time of its commands goes.
+    The secret proves ownership of the session, together with the client identity if the nodes authenticate clients
+    (``replog.apply.submissions``).
 
-    Whose it is says the secret, and the client's name where nodes know it (``apply.submissions``), so each session has
-    a new secret.
+    Args:
+        secret: Random bytes, new for each session.
+        name: The client identity that the nodes report; empty if there is none.
+        is_timed: Whether to request the latency breakdown of each command from the leader.
     """
 
     __slots__ = ("_is_timed", "is_opening", "key", "name", "number", "retired", "secret")
@@ -35,56 +38,56 @@ class Identity:
         self.name = name
         self.key = session_key(secret, name)
         self.is_opening = False
-        """Asked for, and not answered."""
+        """Whether an ``OpenSession`` request is in flight."""
         self.retired = ""
-        """Why no command of it will be run any more, if that is so."""
+        """Why the session can run no more commands (the cluster was replaced); empty otherwise."""
         self._is_timed = is_timed
 
     def be_called(self, name: str) -> None:
-        """A node knows this client by this name, and opens sessions for nobody else under it."""
+        """Adopt the client identity that a node reported. An unopened session derives its key from it."""
         if name != self.name:
             self.name = name
             if not self.number:
                 self.key = session_key(self.secret, name)
 
     def lost(self) -> ReplogError:
-        """The log knows nothing of the session: what to tell whoever waits for an answer."""
+        """Return the error for a call whose session no longer exists in the log."""
         if self.retired:
-            return OutcomeUnknown(f"sent, and whether it was done can't be told: {self.retired}.")
+            return OutcomeUnknown(f"the command was sent, and its outcome is unknown: {self.retired}.")
         return SessionExpired(
-            f"session {self.number} is gone: it was idle for too long, or too many others were opened. Whether its "
-            "unanswered commands were done can't be told"
+            f"session {self.number} has expired: it was idle for too long, or too many other sessions were opened. "
+            "Its unanswered commands may have been applied; query the state before resubmitting them"
         )
 
     def opening(self) -> Submit:
-        """Asks for the session; harmless when it is repeated."""
+        """Return the request that opens the session. Repeating it is harmless."""
         self.is_opening = True
         return self._submit(OpenSession(self.key))
 
     def closing(self) -> Submit:
-        """Ends the session, so that the log need not remember it."""
+        """Return the request that closes the session and frees its state on the replicas."""
         return self._submit(CloseSession(self.number, self.key))
 
     def _submit(self, submission: Submission) -> Submit:
         return Submit(0, _encoder.encode(submission), self.secret)
 
     def submissions(self, first: int, payloads: list[bytes], acknowledged_below: int, bytes_max: float) -> list[Submit]:
-        """Consecutive commands, of which ``first`` is the first one's number, cut into what a leader takes."""
+        """Encode consecutive commands, numbered from ``first``, as submissions of at most ``bytes_max`` bytes each."""
         limit = bytes_max - _ENVELOPE_BYTES
         if len(payloads) <= PIECE_COMMANDS_MAX and (
             sum(map(len, payloads)) + _PAYLOAD_OVERHEAD_BYTES * len(payloads) <= limit
         ):
             return [self._commands(first, payloads, acknowledged_below)] if payloads else []
-        pieces: list[Submit] = []
+        chunks: list[Submit] = []
         start = size = 0
         for end, payload in enumerate(payloads):
             weight = len(payload) + _PAYLOAD_OVERHEAD_BYTES
             if end > start and (size + weight > limit or end - start >= PIECE_COMMANDS_MAX):
-                pieces.append(self._commands(first + start, payloads[start:end], acknowledged_below))
+                chunks.append(self._commands(first + start, payloads[start:end], acknowledged_below))
                 start, size = end, 0
             size += weight
-        pieces.append(self._commands(first + start, payloads[start:], acknowledged_below))
-        return pieces
+        chunks.append(self._commands(first + start, payloads[start:], acknowledged_below))
+        return chunks
 
     def _commands(self, first: int, payloads: list[bytes], acknowledged_below: int) -> Submit:
         submission: Submission = Commands(self.number, first, acknowledged_below, payloads, self.key)

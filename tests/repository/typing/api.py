@@ -1,6 +1,6 @@
-"""A program on the library as a type checker sees it: never run, checked by mypy.
+"""A program that mypy checks and no test runs.
 
-It uses every name of the front page; a signature that changes under a program breaks here first.
+It uses every name that ``replog`` exports, so an incompatible change to a public signature fails the type check.
 """
 
 from __future__ import annotations
@@ -55,6 +55,15 @@ async def ask_one_node(address: str) -> None:
     assert_type(await replog.ask_status(address, timeout=1.0), replog.NodeStatus)
     assert_type(await replog.ask_query(address, b""), replog.Answer)
     await replog.ask_transfer(address, "n2")
+
+
+async def use_the_aliases(address: str) -> None:
+    try:
+        assert_type(await replog.get_node_status(address, timeout=1.0), replog.NodeStatus)
+        assert_type(await replog.query_node(address, b""), replog.QueryResult)
+        await replog.request_leader_transfer(address, "n2")
+    except (replog.PermissionDenied, replog.DataCorrupted, replog.DiskRolledBack) as error:
+        assert_type(error.is_transient, bool)
 
 
 def ask_from_a_thread(endpoints: tuple[str, ...]) -> None:

@@ -120,7 +120,7 @@ def test_a_method_that_only_begins_is_refused_with_its_class() -> None:
         yield b""
 
     for method in (apply, query):
-        with pytest.raises(TypeError, match=f"Lazy.{method.__name__} returns its answer when it is called"):
+        with pytest.raises(TypeError, match=f"Lazy.{method.__name__} must be a plain function"):
             type("Lazy", (StateMachine,), {method.__name__: method})
 
 

@@ -138,7 +138,7 @@ async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
                 while (await client.status()).archived_through < last:  # noqa: ASYNC110 - as above
                     await trio.sleep(0.02)
             nursery.cancel_scope.cancel()
-    assert "nobody can be asked for the log" in troubles[0]
+    assert "cannot follow the log: no node is responding" in troubles[0]
 
 
 async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""What a client's session costs a command, without sockets. Run by hand: ``python -m tests.unit.client.cost``."""
+"""Measure the CPU cost per command of ``ClientSession``, without sockets: ``python -m tests.unit.client.cost``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def opened() -> ClientSession:
 
 
 def cost_us(callers: int) -> float:
-    """CPU time of a command when so many travel together: add, number and encode, settle."""
+    """Return the CPU microseconds to queue, encode and complete one command, in batches of ``callers``."""
     session, first, replies = opened(), 2, [b"reply"] * callers
     began_s = time.process_time()
     for _ in range(COMMANDS // callers):

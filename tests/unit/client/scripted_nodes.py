@@ -1,4 +1,4 @@
-"""Nodes that do as a test says: what a client makes of peers that hang, lie or know nothing."""
+"""Fake nodes on loopback that run a test's script, to test clients against hung, faulty or leaderless nodes."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ class Visit:
         self.link.write(encode_frame(Kind.NODE, messages))
 
     async def heard(self) -> list[ClientMessage]:
-        """The client's next messages."""
+        """Receive the client's next messages."""
         frames = await self.link.receive()
         return [message for _, payload in frames for message in decode_payload(Kind.CLIENT, payload, list)]
 
     async def serve(self) -> None:
-        """As a leader of a log that is only its replies."""
+        """Act as a leader that answers every request with a fixed reply."""
         while True:
             for message in await self.heard():
                 self.answer(message)
@@ -67,7 +67,7 @@ class Visit:
 
 
 class ScriptedNode:
-    """Listens, and plays its script for everyone who comes."""
+    """A listener that runs its script for each incoming connection."""
 
     def __init__(self, number: int, script: Script, listener: trio.SocketListener) -> None:
         self.number = number
@@ -97,7 +97,7 @@ class ScriptedNode:
 
 @asynccontextmanager
 async def scripted_nodes(*scripts: Script) -> AsyncIterator[list[ScriptedNode]]:
-    """A node for each script, on ports of their own; they know one another as members."""
+    """Start one node per script, each on its own port. The nodes report each other as members."""
     nodes = []
     for number, script in enumerate(scripts, 1):
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

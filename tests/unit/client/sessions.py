@@ -1,4 +1,4 @@
-"""A log behind a ``ClientSession``: the real Applier, whose leader may lose, repeat and refuse what it is sent."""
+"""A harness that connects a ``ClientSession`` to a real ``Applier``. Tests drop, repeat or refuse its submissions."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NodeMessage, Submit, admit
 
 NODE = 1
-"""Who leads, unless a test says otherwise."""
+"""The default leader."""
 
 
 def decoded(message: Submit) -> Submission:
-    """What a node takes it for."""
+    """Decode and validate a submission as a node would."""
     submission = admit(message)
     assert not isinstance(submission, SubmissionRefused), submission
     return submission
@@ -44,10 +44,10 @@ class Recorder(StateMachine):
 
 
 class Bench:
-    """One session, and the log it writes to.
+    """A client session and the log that it writes to.
 
-    What the session sends goes where the test says: to the log, to nobody, or back as a refusal. The connection is
-    reliable and in order as long as it lasts; a new one begins with ``reconnect``.
+    The test decides whether each submission is committed (``order``), refused (``refuse``) or dropped. Replies arrive
+    reliably and in order until ``reconnect``.
     """
 
     def __init__(self, options: SessionOptions | None = None) -> None:
@@ -79,37 +79,37 @@ class Bench:
     # --- the connection ---
 
     def take(self) -> list[Submit]:
-        """What the session wants to send now."""
+        """Return the submissions that the session sends now."""
         messages = self.session.take_submissions(self.now_s)
         self.sent += messages
         return messages
 
     def reconnect(self, node: int = NODE) -> list[Submit]:
-        """What it sends first on a new connection, and what was under way on the old one is lost."""
+        """Drop the undelivered replies, reconnect, and return the first submissions on the new connection."""
         self.answers.clear()
         self.session.on_disconnected()
         self.session.on_connected(node)
         return self.take()
 
     def rest(self) -> None:
-        """Until any pause is over."""
+        """Advance the clock to the end of the session's backoff delay."""
         if self.session.deadline_s < inf:
             self.now_s = self.session.deadline_s
 
     def order(self, *messages: Submit) -> None:
-        """A leader puts these into one slot; the answers are on their way."""
+        """Commit these submissions in one slot and queue the replies."""
         self.slot += 1
         value = encode_value(Batch(self.time_ms, [message.submission for message in messages]))
         keys = {decoded(message).key for message in messages}
         self.answers += [told for key, told, _ in self.applier.apply(Slot(self.slot), value) if key in keys]
 
     def refuse(self, message: Submit, code: str = "overloaded") -> None:
-        """A leader does not take this one."""
+        """Queue a refusal of this submission."""
         first = getattr(decoded(message), "first_sequence", 0)
         self.answers.append(SubmissionRefused(message.session, first, code, f"because it is {code}"))
 
     def answer(self) -> None:
-        """Hand over all answers."""
+        """Deliver all queued replies."""
         while self.answers:
             self.answer_one()
 
@@ -117,7 +117,7 @@ class Bench:
         self.session.on_message(self.answers.popleft(), self.now_s)
 
     def open(self) -> int:
-        """Get the session opened; something must wait."""
+        """Open the session and return its id. A call must already be queued."""
         (opening,) = self.take()
         assert isinstance(decoded(opening), OpenSession)
         self.order(opening)
@@ -125,7 +125,7 @@ class Bench:
         return self.session.number
 
     def run(self, turns_max: int = 50) -> None:
-        """A healthy leader from here on: everything that is sent is ordered and answered."""
+        """Act as a healthy leader: commit and answer every submission until the session is idle."""
         for _ in range(turns_max):
             self.answer()
             self.rest()
@@ -136,7 +136,7 @@ class Bench:
                 return
 
     def count(self, payload: bytes) -> int:
-        """How often the state machine has run this payload."""
+        """Return how often the state machine has applied this payload."""
         return int(self.applier.query(payload))
 
 

@@ -176,7 +176,7 @@ async def test_what_a_client_is_made_of_is_checked(
 
 
 CALLS: list[tuple[str, tuple[Any, ...], dict[str, Any], type[Exception], str]] = [
-    ("submit", ("text",), {}, TypeError, "payload is bytes"),
+    ("submit", ("text",), {}, TypeError, "payload must be bytes"),
     ("submit", (b"a",), {"timeout": "1"}, TypeError, "timeout"),
     ("submit", (b"a",), {"timeout": [1]}, TypeError, "timeout"),
     ("submit", (b"a",), {"timeout": 1j}, TypeError, "timeout"),
@@ -262,11 +262,11 @@ async def test_leaving_ends_every_call() -> None:
                 await trio.sleep(0.1)
             began_s = trio.current_time()
             for call in (client.submit, client.query):
-                with pytest.raises(Unavailable, match="left"):
+                with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
                     await call(b"a")
-            with pytest.raises(Unavailable, match="left"):
+            with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
                 await client.submit_many([])
-            with pytest.raises(Unavailable, match="left"):
+            with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
                 client.follow(1)
             assert trio.current_time() - began_s < 0.5
     assert isinstance(errors["sent"], OutcomeUnknown)
@@ -288,7 +288,7 @@ async def test_a_log_that_is_not_reached_yet_is_left_too() -> None:
         await visit.serve()
 
     async def follow(client: replog.Client) -> None:
-        with pytest.raises(Unavailable, match="left"):
+        with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
             await anext(client.follow(1))
 
     with trio.fail_after(5.0):
@@ -372,13 +372,13 @@ async def test_a_client_has_no_double(duplicate: Callable[[object], object]) -> 
     with blocking.connect(NOBODY) as other:
         async with connect(NOBODY) as client:
             for each in (client, other):
-                with pytest.raises(TypeError, match="make one in each process"):
+                with pytest.raises(TypeError, match="create one in each process"):
                     duplicate(each)
 
 
 def test_a_client_whose_block_nobody_keeps_says_so() -> None:
     """It ends with what ``connect`` returned, at once."""
-    with pytest.raises(Unavailable, match="nobody kept what connect"):
+    with pytest.raises(Unavailable, match="was garbage collected"):
         blocking.connect(NOBODY).__enter__().submit(b"a")
 
 
@@ -547,7 +547,7 @@ class Told:
 told = Told()
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30.0, check=True)
-    assert "the program has ended" in ended.stderr
+    assert "the interpreter is shutting down" in ended.stderr
 
 
 def test_a_client_made_before_a_fork_says_so_in_the_child() -> None:
@@ -635,7 +635,7 @@ async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> No
         for thread in threads:
             thread.join(DEADLINE_S)
             assert not thread.is_alive()
-        with pytest.raises(Unavailable, match="left"):
+        with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
             client.query(b"a")
 
     with trio.fail_after(DEADLINE_S):

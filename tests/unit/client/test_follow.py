@@ -121,7 +121,7 @@ async def test_who_follows_for_ever_waits_for_the_end_of_an_outage() -> None:
     ):
         with trio.fail_after(10.0):
             assert (await anext(entries)).slot == 1
-    assert ["nobody can be asked for the log" in text for text in told] == [True]
+    assert ["no node is responding" in text for text in told] == [True]
 
 
 async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> None:
@@ -131,7 +131,7 @@ async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> N
         closed, left = client.follow(1), client.follow(1)
         await closed.aclose()
         assert [entry async for entry in through_outages(closed, told.append)] == []
-    with pytest.raises(Unavailable, match="this client was left"):
+    with pytest.raises(Unavailable, match="this client was closed"):
         await anext(through_outages(left, told.append))
     assert told == []
 
@@ -176,7 +176,7 @@ async def test_another_log_is_no_continuation() -> None:
         await next(scripts)(visit)
 
     async with scripted_nodes(begun_anew) as (node,):
-        with pytest.raises(ClusterReplaced, match="slot 2 holds something else"):
+        with pytest.raises(ClusterReplaced, match="slot 2 has changed"):
             await read_slots([node.address], 3)
 
 
@@ -201,7 +201,7 @@ async def test_a_log_that_began_otherwise_is_no_continuation() -> None:
         await next(scripts)(visit)
 
     async with scripted_nodes(begun_anew) as (node,):
-        with pytest.raises(ClusterReplaced, match="did not begin as the one that was read"):
+        with pytest.raises(ClusterReplaced, match="different genesis than the one read so far"):
             await read_slots([node.address], 3)
 
 
@@ -218,7 +218,7 @@ async def test_whoever_goes_on_another_day_says_which_log_he_has_read() -> None:
             await anext(log)
             assert log.genesis == b"one".hex()
             assert (await anext(same)).slot == 3
-            with pytest.raises(ClusterReplaced, match="restored or begun anew"):
+            with pytest.raises(ClusterReplaced, match="restored or recreated"):
                 await anext(other)
 
 
@@ -276,7 +276,7 @@ async def test_a_log_that_does_not_grow_is_waited_for() -> None:
 async def test_following_says_what_is_wrong_in_errors_of_the_library() -> None:
     """Compacted everywhere: refused; nobody there: unavailable."""
     async with scripted_nodes(has_dropped_it) as (node,), connect([node.address], options=QUICK) as client:
-        with pytest.raises(Compacted, match=r"begins at slot 42\. Read the state") as caught:
+        with pytest.raises(Compacted, match=r"begins at slot 42\. Query the state") as caught:
             await anext(client.follow(1))
         assert caught.value.first_slot == 42
     async with connect(["127.0.0.1:9"], options=QUICK) as client:

@@ -15,7 +15,6 @@ import trio
 
 from replog.client import Client, ClientOptions, Members
 from replog.client.core.reads import Question
-from replog.client.members import MemberCalls
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
 from replog.joining import join_directory, membership_changes
 from replog.joining.membership_changes import Change, carry_out, moving, removing, wait_until_retired
@@ -25,7 +24,7 @@ from replog.wire.status import NodeStatus, encode_status
 THREE, TWO = ("n1", "n2", "n3"), ("n1", "n2")
 
 
-class Cluster(MemberCalls):
+class Cluster(Client):
     """The client's membership calls, answered by a model of the leader."""
 
     def __init__(self) -> None:
@@ -50,14 +49,11 @@ class Cluster(MemberCalls):
     def change_to(self, voters: tuple[str, ...]) -> None:
         self.version, self.voters = self.version + 1, voters
 
-    async def status(self, *, timeout: float = 2.0) -> NodeStatus:  # noqa: ASYNC109 - as in Client
-        return await self._report(self._deadline_s(timeout))
-
     def _deadline_s(self, timeout: float | None) -> float:
         assert timeout is not None
         return trio.current_time() + timeout
 
-    async def _ask(self, question: Question, wanted: type[Any]) -> Any:
+    async def _ask(self, question: Question, reply_type: type[Any]) -> Any:
         if trio.current_time() + self.delay_s > question.deadline_s + 0.002:
             await trio.sleep_until(question.deadline_s)
             raise Unavailable("no answer in time.")

@@ -362,7 +362,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         leader = await cluster.leader()
         for member in await cluster.followers():
             await member.crash()
-        with pytest.raises(OutcomeUnknown, match="may be done"):
+        with pytest.raises(OutcomeUnknown, match="may be applied"):
             await client.submit(b"a", timeout=0.2)
         for member in cluster.members:
             if member is not leader:
@@ -395,7 +395,7 @@ async def test_what_the_queue_does_not_hold_is_overload(tmp_path: Path) -> None:
         await client.submit(b"first")
         errors: list[Exception] = []
         while not any(isinstance(error, Overloaded) for error in errors):
-            with pytest.raises((Overloaded, OutcomeUnknown), match=r"queue is full|may be done") as caught:
+            with pytest.raises((Overloaded, OutcomeUnknown), match=r"queue is full|may be applied") as caught:
                 await client.submit(b"x" * 6_000, timeout=0.2)
             errors.append(caught.value)
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
@@ -438,7 +438,7 @@ async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
         for member in cluster.members:
             member.log.is_full = True
         await eventually(lambda: all(member.node.status().is_storage_full for member in cluster.members))
-        with pytest.raises((StorageFull, OutcomeUnknown), match=r"make room|may be done"):
+        with pytest.raises((StorageFull, OutcomeUnknown), match=r"make room|may be applied"):
             await _submit_until_refused(client)
         async with cluster.client() as other:
             with pytest.raises(StorageFull, match="make room"):

@@ -305,7 +305,7 @@ async def test_an_address_in_use_is_named(tmp_path: Path, unused_ports: list[int
 @pytest.mark.parametrize(
     ("code", "kind", "words"),
     [
-        (errno.EADDRINUSE, Lacking, "end the process that uses it, or set bind"),
+        (errno.EADDRINUSE, Lacking, "stop the process that uses it, or set bind"),
         (errno.EADDRNOTAVAIL, Lacking, "no network interface of this machine has it: set bind"),
         (errno.EACCES, ConfigError, "ports below 1024 need a privilege"),
         (errno.EPERM, ConfigError, "a sandbox or a firewall forbids it"),

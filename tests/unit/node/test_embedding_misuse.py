@@ -39,8 +39,8 @@ def config(tmp_path: Path) -> replog.ReplicaConfig:
 @pytest.mark.parametrize(
     ("machine", "said"),
     [
-        (Ledger, r"machine is the class Ledger; give an instance of it: Ledger\(\)"),
-        ("shop_sm:Shop", "machine is an instance of a class derived from replog.StateMachine, not 'shop_sm:Shop'"),
+        (Ledger, r"machine must be an instance, not the class Ledger; pass Ledger\(\)"),
+        ("shop_sm:Shop", "machine must be an instance of a replog.StateMachine subclass, not 'shop_sm:Shop'"),
         (None, "not None"),
     ],
 )
@@ -62,9 +62,9 @@ async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> No
             with pytest.raises(RuntimeError, match=r"replog\.blocking"):
                 await trio.to_thread.run_sync(elsewhere)
         await replica.submit(b"a")
-    with pytest.raises(replog.Unavailable, match="was left"):
+    with pytest.raises(replog.Unavailable, match="was closed"):
         await ask()
-    with pytest.raises(replog.Unavailable, match="was left"):
+    with pytest.raises(replog.Unavailable, match="was closed"):
         replica.status()
 
 
@@ -86,7 +86,7 @@ async def entered(opened: Any) -> None:
 @pytest.mark.parametrize("run", [replog.open_replica, replog.run_replica])
 def test_a_replica_in_an_asyncio_program(run: Any, config: replog.ReplicaConfig) -> None:
     """It says where a replica lives, and what asyncio programs use."""
-    with pytest.raises(RuntimeError, match=r"a replica lives in a trio program\..* replog\.connect"):
+    with pytest.raises(RuntimeError, match=r"a replica must run under trio\..* replog\.connect"):
         asyncio.run(entered(run(config, Ledger())))
 
 
@@ -154,7 +154,7 @@ def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: P
 @pytest.mark.parametrize("entry", [None, b"entry", 7])
 def test_what_is_no_entry(entry: Any) -> None:
     """It is one that follow() brought, not its bytes."""
-    with pytest.raises(TypeError, match=r"entry is a replog.LogEntry"):
+    with pytest.raises(TypeError, match=r"entry must be a replog.LogEntry"):
         replog.decode_entry(entry)
 
 

@@ -224,7 +224,7 @@ async def test_a_change_is_refused_with_its_code_and_its_next_step(tmp_path: Pat
             ("address_taken", {"voters": voters, "addresses": {"n1": cluster[2].address}}),
         ]
         for code, asked in calls:
-            with pytest.raises(ChangeRefused, match=r"the members are as before: .*; .*\.") as caught:
+            with pytest.raises(ChangeRefused, match=r"the membership is unchanged: .*; .*\.") as caught:
                 await client.change_members(**asked)
             assert caught.value.code == code
         dead = f"{ROOT_HOST}:{cluster[4].port}"

@@ -60,12 +60,12 @@ MUTANTS = (
         IDENTITY, "a leftover of another cluster stops a node", " and self._is_about_this_history(event, now_s)", ""
     ),
     _planted(SURVEY, "reformatted nodes outvote the node with the data", " if status.chosen_through]", "]"),
-    _planted(GRAPH, "a link that one end hears is a link", "{node: why for node, why in told.items() if why}", "{}"),
+    _planted(GRAPH, "a link that one end hears is a link", "{node: why for node, why in reasons.items() if why}", "{}"),
     _planted(
         GRAPH,
         "a leader counts voters that it does not hear",
-        "len(circles[hub] - lost) >=",
-        "len(circles) - len(lost) >=",
+        "len(neighbours[hub] - lost) >=",
+        "len(neighbours) - len(lost) >=",
     ),
     _planted(
         GRAPH,
@@ -76,8 +76,8 @@ MUTANTS = (
     _planted(
         GRAPH,
         "one failure fewer is looked at",
-        "combinations(circles, count + 1)",
-        "combinations(circles, max(0, count))",
+        "combinations(neighbours, count + 1)",
+        "combinations(neighbours, max(0, count))",
     ),
     _planted(
         NAMES, "each dial begins a lookup of its own", "            if lookup is None:\n", "            if True:\n"
@@ -182,7 +182,10 @@ MUTANTS = (
     ),
     _planted(DOOR, "nan is a time", "    if not timeout >= 0.0:\n", "    if timeout < 0.0:\n"),
     _planted(
-        FOLLOWED, "a log that began otherwise is read on", 'if self.genesis not in ("", told):\n', "if not told:\n"
+        FOLLOWED,
+        "a log that began otherwise is read on",
+        'if self.genesis not in ("", reported):\n',
+        "if not reported:\n",
     ),
     _planted(DOOR, "a truth is a slot", " or isinstance(value, bool):", ":"),
     _planted(

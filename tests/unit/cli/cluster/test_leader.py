@@ -158,4 +158,4 @@ def test_a_hand_over_that_is_not_seen_to_end_is_no_success(replog: Replog) -> No
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
     assert done.code == 6
     assert "n2 was not seen leading" in done.err
-    assert "next:  ask for the same again" in done.err
+    assert "next:  it is safe to repeat the request" in done.err

@@ -102,7 +102,7 @@ def test_nobody_who_answers_is_an_error(replog: Replog) -> None:
         address = node.address
     done = replog("status", "--slow", "--endpoints", address)
     assert done.code == 3
-    assert "0 of 1 voter up" in done.err
+    assert "no endpoint is reachable" in done.err
 
 
 def test_a_bundle_is_one_file_of_all_nodes(replog: Replog, tmp_path: Path) -> None:

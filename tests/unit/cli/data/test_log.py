@@ -69,7 +69,7 @@ def test_nobody_to_ask_is_said_with_the_next_step(replog: Replog) -> None:
         address = node.address
     done = replog("log", "tail", "--endpoints", address)
     assert done.code == 3
-    assert "next:  nobody answered" in done.err
+    assert "next:  check the endpoints" in done.err
 
 
 def test_a_slot_below_one_is_no_slot(replog: Replog) -> None:

@@ -38,7 +38,7 @@ def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
     """Its disk may be slow, full of others' work or frozen: nothing is lost, and nothing has to be started."""
     first, second = judged(up(1), down(2), down(3, HANGS)).next_steps
     assert first.startswith("check n2 (refused). If a disk is lost")
-    assert second.startswith(f"n3 {HANGS}: the process hangs, or its disk. Look at that disk")
+    assert second.startswith(f"n3 {HANGS}: the process or its disk hangs. Check that disk")
     (only,) = judged(up(1), up(2), down(3, HANGS)).next_steps
     assert only == second
 
@@ -55,7 +55,7 @@ def test_nobody_answering_asks_for_the_endpoints_first() -> None:
     report = judged(down(1), down(2), down(3))
     assert report.verdict == "no_quorum"
     assert report.summary.endswith("nothing answers")
-    assert report.next_steps[0].startswith("nobody answered: check the endpoints")
+    assert report.next_steps[0].startswith("check the endpoints")
 
 
 def test_who_refuses_is_not_down() -> None:
@@ -89,13 +89,15 @@ def test_a_silent_voter_is_not_counted() -> None:
     assert report.verdict == "degraded"
     assert "2 of 3 voters up" in report.summary
     assert "n3 does not vote" in report.summary
-    assert report.next_steps == ("n3 keeps silent: promise damaged; stop it and run `replog rejoin` on its directory.",)
+    assert report.next_steps == (
+        "n3 has stopped voting: promise damaged; stop it and run `replog rejoin` on its directory.",
+    )
 
 
 def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_link() -> None:
     """It may be sound: whoever is a quorum by itself has nothing to recover. And it hears nobody on purpose."""
     doubted: dict[str, Any] = {"is_voting": False, "is_doubted": True, "problem": "n9 heard more", "leader": ""}
-    step = "keeps silent: n9 heard more; see `memory_doubted` in docs/OPERATING.md."
+    step = "has stopped voting: n9 heard more; see `memory_doubted` in docs/OPERATING.md."
     assert judged(up(1, role="follower", **doubted), voters=1).next_steps == (f"n1 {step}",)
     links = {"n1": "it does not answer", "n2": ""}
     report = judged(up(1), up(2, links={"n1": "", "n3": "it does not answer"}), up(3, links=links, **doubted))
@@ -128,7 +130,7 @@ def test_a_leader_with_a_full_disk_refuses_writes() -> None:
     report = judged(up(1, is_storage_full=True), up(2), up(3))
     assert (report.verdict, report.can_write) == ("degraded", False)
     assert "n1 leads, its disk is full: writes refused, reads OK" in report.summary
-    assert "make room on the disk" in report.next_steps[0]
+    assert "free some disk space" in report.next_steps[0]
 
 
 def test_a_log_at_its_quota_is_no_full_disk() -> None:
@@ -157,7 +159,7 @@ def test_a_voter_whose_disk_hangs_is_none_to_count_on() -> None:
     report = judged(up(1), down(2), up(3, is_disk_stalled=True))
     assert (report.verdict, report.can_write) == ("no_quorum", False)
     assert "n3 waits for its disk" in report.summary
-    assert "look at the disk of n3: when it goes on, so does the cluster." in report.next_steps
+    assert "check the disk of n3: the cluster resumes when that disk responds." in report.next_steps
 
 
 def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
@@ -182,7 +184,8 @@ def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
         assert step.endswith("; too few voters are left that trust their disks: see `replog recover survey`.")
     alone = up(1, is_voting=False, problem="its disk was set back")
     assert (
-        judged(alone, voters=1).next_steps[-1] == "n1 keeps silent: its disk was set back; see `replog recover survey`."
+        judged(alone, voters=1).next_steps[-1]
+        == "n1 has stopped voting: its disk was set back; see `replog recover survey`."
     )
 
 
@@ -200,7 +203,7 @@ def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
     assert report.summary == "2 of 3 voters reached, n1 leads, by n2's and n3's word, and can't be reached from here"
     (step,) = report.next_steps
     assert step.startswith(
-        "n1 runs, since n2 and n3 hear it, and can't be reached from here (timed out): look at the way"
+        "n1 runs, since n2 and n3 hear it, and can't be reached from here (timed out): check the network"
     )
     unheard = [up(number, links={"n1": "timed out", other: ""}) for number, other in ((2, "n3"), (3, "n2"))]
     assert "electing a leader" in judged(down(1), *unheard).summary
@@ -234,14 +237,14 @@ def test_different_states_at_one_slot_are_seen() -> None:
     assert '"a replica diverged"' in same.next_steps[0]
     odd = judged(*(up(node, digest=digest, applied_through=9) for node, digest in ((1, "aa"), (2, "bb"), (3, "aa"))))
     assert "n2 has another state than n1 and n3 at slot 9" in odd.summary
-    assert "the odd node ends" in odd.next_steps[0]
+    assert "the divergent node exits" in odd.next_steps[0]
     torn = judged(*(up(node, digest=digest, applied_through=9) for node, digest in ((1, "aa"), (2, "bb"), (3, "cc"))))
     alone = judged(up(1, digest="aa", applied_through=9), up(2, digest="bb", applied_through=9), down(3))
     for without_majority in (torn, alone):
-        assert any("no node ends by itself" in step for step in without_majority.next_steps)
-        assert not any("the odd node ends" in step for step in without_majority.next_steps)
-    assert "Look again" in same.next_steps[0], "the third may agree with one of them"
-    assert "let clients wait" not in same.next_steps[0]
+        assert any("no node exits by itself" in step for step in without_majority.next_steps)
+        assert not any("the divergent node exits" in step for step in without_majority.next_steps)
+    assert "Check again" in same.next_steps[0], "the third may agree with one of them"
+    assert "pause the clients" not in same.next_steps[0]
     apart = judged(up(1, digest="aa"), up(2, digest="bb"), up(3, digest="bb"))
     assert apart.verdict == "healthy"
 
@@ -254,7 +257,7 @@ def test_endpoints_of_two_clusters_are_not_one_cluster() -> None:
         "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes, "
         "another cluster answers at 10.0.0.3:7101: the addresses belong to 2 different clusters"
     )
-    assert "an address among the members is wrong" in report.next_steps[0]
+    assert "a member's address is wrong" in report.next_steps[0]
 
 
 def test_a_node_of_another_cluster_is_no_help_to_a_quorum() -> None:

@@ -100,12 +100,12 @@ async def test_a_member_behind_another_address_is_up() -> None:
     assert f"n1 answers at {node.address}, and not at 127.0.0.1:1, where clients are sent" in report.next_steps[-1]
 
 
-async def test_without_any_answer_the_endpoints_are_counted() -> None:
-    """Nothing is known but what was asked: that many voters, all of them down."""
+async def test_without_any_answer_the_endpoints_are_reported_unreachable() -> None:
+    """The number of voters is unknown, so the summary does not give one."""
     with fake_cluster(2) as nodes:
         addresses = [node.address for node in nodes]
     report = await survey(addresses, timeout_s=5.0)
-    assert report.summary.startswith("0 of 2 voters up, 2 needed")
+    assert (report.verdict, report.summary) == ("no_quorum", "no endpoint is reachable")
     assert {member.node for member in report.members} == {"?"}
     assert [member.address for member in report.members] == sorted(addresses)
 

@@ -162,7 +162,7 @@ def test_a_read_that_waits_for_ever_says_so() -> None:
     client.read(stale)
     assert [type(message) for message in client.take(10.0)] == [Query]
     assert isinstance(read.error, Refused)
-    assert "Make a new client" in str(read.error)
+    assert "Create a new client" in str(read.error)
     assert _asked_again(client, 20.0) == [closing]
     client.on_messages([SessionGone(7)], 20.0)
     assert [type(message) for message in client.take(20.0)] == [Query]

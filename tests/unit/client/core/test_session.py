@@ -908,7 +908,7 @@ def test_a_client_outlives_a_cluster_that_was_set_back() -> None:
     asked = bench.call(b"asked")
     bench.run()
     assert isinstance(asked.error, OutcomeUnknown)
-    assert "its disks were set back" in str(asked.error)
+    assert "its disks were rolled back" in str(asked.error)
     later = bench.call(b"later")
     bench.run()
     assert (later.error, later.left) == (None, 0)

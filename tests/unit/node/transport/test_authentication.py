@@ -394,7 +394,7 @@ def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
 @pytest.mark.parametrize(
     ("shown", "sentence"),
     [
-        ("n2", "is n1's, and its certificate is node/n2's, not node/n1's"),
+        ("n2", "belongs to n1, but its certificate is node/n2's, not node/n1's"),
         ("elsewhere", "the certificate is for cluster shop, and .* belongs to 000102"),
     ],
 )

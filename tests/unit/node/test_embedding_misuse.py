@@ -143,10 +143,10 @@ def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -
 def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Empty text is a variable that nobody set, not the working directory."""
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(TypeError, match="path is a path, as text"):
+    with pytest.raises(TypeError, match="path must be a path"):
         replog.format_directory(path, node="n1", members=["n1"], cluster="test")
     if path is not None:  # which means a temporary one
-        with pytest.raises(TypeError, match="data_dir is a path, as text"):
+        with pytest.raises(TypeError, match="data_dir must be a path"):
             trio.run(entered, replog.local_cluster(state_machine="shop_sm:Shop", data_dir=path))
     assert not list(tmp_path.iterdir())
 

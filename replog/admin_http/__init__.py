@@ -1,1 +1,1 @@
-"""A node's admin listener: HTTP for probes, metrics and people, beside the replica and never in its way."""
+"""A node's HTTP listener for health probes, Prometheus metrics and the status page."""

@@ -1,7 +1,4 @@
-"""What there is to ask a node's admin listener for, and how each answer looks.
-
-Never: take anything but GET and HEAD; name an address outside.
-"""
+"""The admin listener's routes. They accept only GET and HEAD, and the status page loads nothing from other hosts."""
 
 from __future__ import annotations
 
@@ -35,42 +32,42 @@ METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
 KEPT_S: Final = 0.9
-"""What was asked of the whole cluster serves everybody who asks again so soon."""
+"""How long a response that queries the whole cluster is cached."""
 
 
 class Check(Protocol):
-    """One question of a probe."""
+    """One named check of a liveness or readiness probe."""
 
     @property
     def name(self) -> str: ...
 
     @property
     def problem(self) -> str:
-        """Empty if all is well."""
+        """Why the check failed, or "" if it passed."""
 
 
 class Source(Protocol):
-    """The node, as it is asked here."""
+    """The data that the routes read from the node."""
 
     def metrics(self) -> str:
-        """As Prometheus reads them."""
+        """Return the metrics in the Prometheus text format."""
 
     def is_alive(self) -> Iterable[Check]:
-        """A problem means: start it again."""
+        """Return the liveness checks. If one fails, the node should be restarted."""
 
     def is_ready(self, *, is_strict: bool) -> Iterable[Check]:
-        """A problem means: ask another one."""
+        """Return the readiness checks. If one fails, clients should use another node."""
 
     async def status(self) -> bytes:
-        """What all nodes say of themselves, judged; as JSON."""
+        """Return the status of all nodes and the cluster's health verdict, as JSON."""
 
     async def history(self) -> bytes:
-        """What they have done in the last minutes; as JSON."""
+        """Return the nodes' activity over the last minutes, as JSON."""
 
 
 @attrs.frozen
 class Reply:
-    """An answer, whole."""
+    """A complete HTTP response."""
 
     status: int
     kind: str
@@ -79,7 +76,7 @@ class Reply:
 
     @classmethod
     def text(cls, status: int, text: str, *more: tuple[str, str]) -> Reply:
-        """Some words."""
+        """Create a plain-text response with optional extra headers."""
         return cls(status, _TEXT, text.encode(), more)
 
     @property
@@ -88,7 +85,7 @@ class Reply:
 
 
 class CachedResponse:
-    """An answer that costs others something: asked for once, whoever waits for it, and kept for a moment."""
+    """Caches a response that queries other nodes for ``KEPT_S``. Concurrent requests share one query."""
 
     def __init__(self, ask: Callable[[], Awaitable[bytes]]) -> None:
         import trio
@@ -99,7 +96,7 @@ class CachedResponse:
         self._at_s = -KEPT_S
 
     async def reply(self) -> Reply:
-        """As JSON."""
+        """Return the cached JSON response, refreshing it if it is too old."""
         async with self._lock:
             if time.monotonic() >= self._at_s + KEPT_S:
                 self._body = await self._ask()
@@ -108,12 +105,12 @@ class CachedResponse:
 
 
 class Routes:
-    """Everything that can be asked for.
+    """Maps HTTP requests to responses.
 
-    Parameters
-    ----------
-    is_local: the listener is on loopback, so only names of this machine lead to it; any other was made up by a web
-        page that wants to read what it must not.
+    Args:
+        source: The node's data.
+        is_local: Whether the listener is bound to loopback. If so, other ``Host`` headers are refused, which prevents
+            DNS rebinding attacks.
     """
 
     def __init__(self, source: Source, *, is_local: bool) -> None:
@@ -122,16 +119,16 @@ class Routes:
         self._status, self._history = CachedResponse(source.status), CachedResponse(source.history)
 
     def find(self, request: h11.Request) -> Reply | Awaitable[Reply]:
-        """The answer, or what makes it."""
+        """Return the response to ``request``, or an awaitable that computes it."""
         if request.method not in (b"GET", b"HEAD"):
-            return Reply.text(405, "this listener only shows things: GET and HEAD\n", ("Allow", "GET, HEAD"))
+            return Reply.text(405, "this listener is read-only: use GET or HEAD\n", ("Allow", "GET, HEAD"))
         host = next((value.decode("latin-1") for name, value in request.headers if name == b"host"), "")
         if self._is_local and not is_name_of_this_machine(host):
-            return Reply.text(403, "this listener is on loopback: ask it by localhost or 127.0.0.1\n")
+            return Reply.text(403, "this listener is on loopback: use the host name localhost or 127.0.0.1\n")
         try:
             url = urlsplit(request.target.decode("latin-1"))
         except ValueError as error:
-            return Reply.text(400, f"this is no address: {error}\n")
+            return Reply.text(400, f"invalid URL: {error}\n")
         asked = parse_qs(url.query, keep_blank_values=True)
         match url.path:
             case "/metrics":
@@ -147,7 +144,7 @@ class Routes:
             case path if path in FILES:
                 return _file(path)
         there = "  ".join(["/", "/status.json", "/history.json", "/metrics", "/livez", "/readyz?strict&verbose"])
-        return Reply.text(404, f"nothing is here; there are {there}\n")
+        return Reply.text(404, f"not found; the paths are {there}\n")
 
 
 @functools.cache
@@ -157,7 +154,7 @@ def _file(path: str) -> Reply:
 
 
 def probed(checks: Iterable[Check], *, is_verbose: bool) -> Reply:
-    """200 if all is well, else 503 and what is not, as a sentence."""
+    """Return a probe's response: 200 if all checks pass, or else 503 with the problems."""
     found = list(checks)
     problems = [check.problem for check in found if check.problem]
     if is_verbose:
@@ -168,7 +165,7 @@ def probed(checks: Iterable[Check], *, is_verbose: bool) -> Reply:
 
 
 def is_name_of_this_machine(host: str) -> bool:
-    """Whether a ``Host`` header, with its port, names loopback; without one the asker is no browser."""
+    """Return whether a ``Host`` header names loopback. An empty one passes, because browsers always send the header."""
     name = host.rpartition(":")[0] if host.rpartition(":")[2].isdecimal() else host
     if name in ("", "localhost"):
         return True

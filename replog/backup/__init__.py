@@ -1,4 +1,4 @@
-"""What keeps a cluster's state outside it: backups, the archive of its log, and clusters that are made from them."""
+"""Backups, the log archive, point-in-time recovery and disaster recovery."""
 
 from __future__ import annotations
 

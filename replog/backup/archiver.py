@@ -1,12 +1,10 @@
-"""Writes a cluster's log down outside it, as it grows: behind a backup it leads to any later moment.
+"""Archive a cluster's log continuously for point-in-time recovery.
 
-A follower of the log like any other: it costs the cluster what it reads, and begins again where the archive ends. What
-it finds wrong with the archive it says at once, while a new backup can still be taken.
+The archiver is an ordinary log reader that resumes where the archive ends. It reports a corrupt archive immediately,
+while the operator can still take a new backup. It never continues across a gap or with another cluster's log.
 
-A cluster that was begun anew under the same name has the same id. So the slots at the archive's end are read once more,
-and have to be as they were.
-
-Never: go on behind a gap as if there were none, or with another log.
+A cluster that was recreated under the same name has the same id. The archiver therefore reads the archive's last slots
+from the cluster again and compares them.
 """
 
 from __future__ import annotations
@@ -44,15 +42,17 @@ _COMPARE_AGAIN_S: Final = 5.0
 
 @attrs.frozen(kw_only=True)
 class ArchiveOptions:
-    """How a log is archived.
+    """Options of an ``Archiver``.
 
-    Parameters
-    ----------
-    command: run with each segment's path behind it, or in the place of ``{}``, until it ends with 0; then older
-        segments are deleted here. Empty: they stay in the folder. After a crash it may be given one twice.
-    segment_bytes, segment_s: a segment is closed when its values are so long, or it was begun so long ago.
-    begins_anew: begin a chain of its own although slots behind the archive's end are gone.
-    look_every_s: so often one more of the segments that are there is read again, the oldest first, over and over.
+    Attributes:
+        command: A command that ships a segment elsewhere. The segment's path replaces ``{}`` or is appended. The
+            archiver retries until the command exits with 0, then deletes older local segments. After a crash it may
+            ship a segment twice. If empty, the segments stay in the directory.
+        segment_bytes: Close a segment when its slot values reach this size.
+        segment_s: Close a segment at this age.
+        begins_anew: Start a new chain of segments, even if the log no longer has the slots after the archive's end.
+        look_every_s: The interval at which the archiver verifies one stored segment. It cycles through all, oldest
+            first.
     """
 
     command: str = ""
@@ -63,16 +63,17 @@ class ArchiveOptions:
 
 
 class Archiver:
-    """One archive of one running cluster.
+    """Copies the log of a running cluster into an archive directory.
 
-    Parameters
-    ----------
-    endpoints: ``host:port``; one is enough to find the others.
-    folder: of the archive; made if absent.
-    on_segment: told of each segment that is safe.
-    on_trouble: told in words what goes wrong and is tried again.
+    Args:
+        endpoints: ``host:port`` addresses. One is enough to find the other nodes.
+        folder: The archive directory. It is created if absent.
+        options: Segment limits and the shipping command.
+        on_segment: Called with each segment after it is durable and shipped.
+        on_trouble: Called with a description of each error that the archiver retries.
 
-    Raises ``ConfigError`` if there is no such command.
+    Raises:
+        ConfigError: The shipping command cannot be parsed or does not exist.
     """
 
     def __init__(
@@ -86,42 +87,43 @@ class Archiver:
         self._endpoints = endpoints
         self._folder = folder
         self._options = options
-        self._words = _words_of(options.command)
+        self._words = _split_command(options.command)
         self._on_segment = on_segment
         self._on_trouble = on_trouble
         self._cluster_id = ""
         self._members: tuple[str, ...] = ()
         self._answering: tuple[str, ...] = ()
-        """Where this cluster was seen at the start: a member's address may be another cluster's by now."""
+        """The addresses at which this cluster answered at startup. Another cluster may have taken over a member's
+        address.
+        """
         self._last: Segment | None = None
         self._end: dict[Slot, bytes] = {}
-        """What the archive ends with, as far as the cluster's log may still have it."""
+        """The archive's last slots, as far as the cluster's log may still have them."""
         self._through = Slot(0)
-        """The newest slot of this log that was seen, in the archive or since."""
-        self._is_its_log = False
-        """Whether the cluster was seen to go on where the archive ends."""
+        """The highest slot that is archived or was received."""
+        self._is_same_log = False
+        """Whether the cluster's log was verified to continue this archive."""
         self._writer: SegmentWriter | None = None
         self._begun_at_s = 0.0
         self._digests: dict[Slot, str] = {}
-        """Of the state behind the newest slots that a node has told of."""
-        self._told_by = ""
+        """The state digests that a node reported for recent slots."""
+        self._reporting_node = ""
         self._agreed_through = 0
-        """A quorum has the state that this node has, up to here: one that contradicts the others is not believed."""
+        """A quorum shares the reporting node's state up to this slot. Digests above it are not archived."""
         self._unsent: list[Segment] = []
         self._sent: Segment | None = None
         self._has_unsent = trio.Event()
         self._is_sending = trio.Lock()
 
     async def run(self) -> None:
-        """Until it is cancelled; what has come by then is in the archive.
+        """Archive until cancelled. On cancellation, write every slot received so far.
 
-        Raises
-        ------
-        Refused: another process writes this archive; or the cluster is not the archive's, or was begun anew since; or
-            what follows on the archive is gone from every log.
-        Damaged: the archive is broken; the message says where.
-        Unavailable: no node answers when it begins; later that is waited for.
-        OSError: it can't be written.
+        Raises:
+            Refused: Another process is writing this archive, the archive belongs to another or a recreated cluster, or
+                every node has compacted the slots after the archive's end.
+            Damaged: The archive is corrupt. The message says where.
+            Unavailable: No node answers at startup. The archiver waits through later outages.
+            OSError: The archive cannot be written.
         """
         self._folder.mkdir(parents=True, exist_ok=True)
         lock = DirectoryLock(self._folder)
@@ -135,7 +137,7 @@ class Archiver:
         async with connect(self._answering, name="archive") as client, trio.open_nursery() as nursery:
             nursery.start_soon(self._close_in_time, client)
             nursery.start_soon(self._send_forever)
-            nursery.start_soon(self._look_forever)
+            nursery.start_soon(self._scrub_forever)
             nursery.start_soon(self._compare_forever)
             try:
                 await self._read(client, first)
@@ -145,65 +147,65 @@ class Archiver:
                     await self._send_all()
 
     async def _read(self, client: Client, first: Slot) -> None:
-        """``first`` is the first slot that is wanted; what the archive ends with comes before it."""
-        has_come, self._is_its_log = False, not self._end
+        """Archive the log from slot ``first`` on, after checking that the earlier slots match the archive's end."""
+        has_received, self._is_same_log = False, not self._end
         try:
             async with (
                 aclosing(client.follow(min(self._end, default=first))) as log,
                 aclosing(through_outages(log, self._on_trouble)) as entries,
             ):
                 async for entry in entries:
-                    has_come = True
+                    has_received = True
                     if entry.slot >= first:
                         self._add(entry)
                     elif entry.value != self._end[entry.slot]:
-                        raise ClusterReplaced(f"this one has something else at slot {entry.slot:,}")
-                    self._is_its_log = self._is_its_log or entry.slot + 1 >= first
+                        raise ClusterReplaced(f"the running cluster has a different value at slot {entry.slot:,}")
+                    self._is_same_log = self._is_same_log or entry.slot + 1 >= first
         except ClusterReplaced as error:
             if error.cluster:
-                error.add_note("a restored cluster has an archive of its own: name another folder.")
+                error.add_note("a restored cluster needs its own archive; use another directory.")
                 raise
             raise self._other_log(str(error).removesuffix(".")) from error
         except Compacted as error:
-            if has_come or not self._end:
+            if has_received or not self._end:
                 raise self._gap(f"the log begins at slot {error.first_slot:,}") from error
-            self._end = {}  # dropped from the log meanwhile: there is nothing to compare any more
+            self._end = {}  # compacted meanwhile, so nothing is left to compare
             await self._read(client, first)
 
     async def _compare_forever(self) -> None:
-        """A cluster that was begun anew may take long to come to where the archive ends, or never do; and one that goes
-        on while nothing comes is not archived."""
+        """Detect a recreated cluster whose log is shorter than the archive, and a reader that receives nothing while
+        the log grows.
+        """
         standstill = Standstill()
         while True:
             through, position = self._through, None
-            with suppress(ConfigError):  # certificates that are half copied at this moment
+            with suppress(ConfigError):  # certificates may be half copied right now
                 position = await ask_position(through, self._members, self._cluster_id)
             if position is not None and position < through:
-                raise self._other_log(f"this one has not come to slot {through:,}")
+                raise self._other_log(f"the running cluster has not reached slot {through:,}")
             if position is not None and standstill.is_new(through, position):
                 self._on_trouble(
-                    f"nothing has come behind slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, and the cluster goes on: "
-                    f"it is at slot {position:,}; replog status says which nodes hear each other"
+                    f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster is at "
+                    f"slot {position:,}; run `replog status` to check the connections between the nodes"
                 )
             await trio.sleep(_COMPARE_AGAIN_S)
 
     def _other_log(self, how: str) -> Refused:
-        self._is_its_log = False
+        self._is_same_log = False
         return Refused(
-            f"{self._folder} is the archive of another cluster than the one that is there, though clusters of one name "
-            f"have one id: {how}. Archive this one to a new folder, and take a backup; leave the old folder as it is: "
-            "the backups of the old cluster need it."
+            f"{self._folder} is the archive of another cluster with the same name and id: {how}. Archive the running "
+            "cluster to a new directory and take a backup. Keep the old directory: the old cluster's backups need it."
         )
 
     async def _begin(self) -> Slot:
-        """The first slot that is wanted; what is there is looked at, its newest segment as a whole."""
+        """Check the existing archive against the cluster, and return the first slot to archive."""
         statuses = await ask_cluster(self._endpoints)
         newest = max(statuses.values(), key=lambda status: status.applied_through)
         self._cluster_id, self._members = newest.cluster_id, tuple(filter(None, newest.members.values()))
         self._answering = tuple(statuses)
         log_begins = Slot(
             1
-            + min(  # who has nothing yet begins nowhere
+            + min(  # ignore nodes with an empty log
                 (status.compacted_through for status in statuses.values() if status.chosen_through), default=0
             )
         )
@@ -211,14 +213,14 @@ class Archiver:
         if found and found[-1][-1].facts.cluster_id != self._cluster_id:
             raise Refused(
                 f"{self._folder} is the archive of cluster {found[-1][-1].facts.cluster_id}, not of "
-                f"{self._cluster_id}: name another folder. A restored cluster has an archive of its own."
+                f"{self._cluster_id}; use another directory. A restored cluster needs its own archive."
             )
         self._through = Slot(log_begins - 1)
         if not found:
             return log_begins
         last = found[-1][-1]
         self._through = max(self._through, last.facts.last_slot)
-        with suppress(*[Damaged] * self._options.begins_anew):  # that may be why it is begun anew
+        with suppress(*[Damaged] * self._options.begins_anew):  # corruption may be the reason for the new chain
             self._end = {slot: value for slot, value in end_of(found[-1]).items() if slot >= log_begins}
         if not self._options.begins_anew:
             self._last = last
@@ -229,10 +231,11 @@ class Archiver:
 
     def _gap(self, why: str) -> Refused:
         if self._last is None:
-            return Refused(f"the log was shortened while the archive was begun ({why}); give the command again.")
+            return Refused(f"the log was compacted while the archiver started ({why}); run the command again.")
         return Refused(
-            f"{self._folder} ends at slot {self._last.facts.last_slot:,}, and {why}: what lies between is in no log "
-            "any more. Take a new backup, and go on with --begin-anew: from the backup on every moment can be restored."
+            f"{self._folder} ends at slot {self._last.facts.last_slot:,}, but {why}: every node has compacted the "
+            "slots in between. Take a new backup and continue with --begin-anew. Point-in-time recovery then works "
+            "from that backup on."
         )
 
     # --- segments ---
@@ -249,20 +252,20 @@ class Archiver:
     async def _close_in_time(self, client: Client) -> None:
         while True:
             await trio.sleep(_TICK_S)
-            await self._look_at_digest(client)
+            await self._record_digest(client)
             if self._writer is not None and trio.current_time() >= self._begun_at_s + self._options.segment_s:
                 self._close()
 
-    async def _look_at_digest(self, client: Client) -> None:
-        """Whoever restores the log compares: another state machine would lead elsewhere, and nobody would see it."""
+    async def _record_digest(self, client: Client) -> None:
+        """Record a node's state digest, so that a restore can detect a replay that produces a different state."""
         if self._writer is None:
             return
         with suppress(ReplogError):
             status = await client.status(timeout=1.0)
-            if status.node != self._told_by:
+            if status.node != self._reporting_node:
                 self._digests.clear()
-                self._told_by = status.node
-            self._members = tuple(filter(None, status.members.values()))  # they may have moved
+                self._reporting_node = status.node
+            self._members = tuple(filter(None, status.members.values()))  # the members' addresses may have changed
             self._agreed_through = status.agreed_through if len(status.voters) > 1 else status.applied_through
             self._digests[Slot(status.checkpoint_slot)] = status.checkpoint_digest
             self._digests[Slot(status.applied_through)] = status.digest
@@ -270,28 +273,28 @@ class Archiver:
                 del self._digests[slot]
 
     def _close(self) -> None:
-        """The segment is whole, and what it follows on is still there as it was."""
+        """Finish the open segment, after checking that its predecessor is unchanged."""
         if self._writer is None:
             return
         writer, self._writer = self._writer, None
         if self._last is not None and not (self._last.path.exists() and look_at_segment(self._last.path) == self._last):
             raise Damaged(
-                f"{self._last.path}, behind which the archive goes on, is gone or was exchanged; put it back."
+                f"{self._last.path}, the archive's last segment, is missing or was replaced; put the original back."
             )
         agreed = {slot: digest for slot, digest in self._digests.items() if slot <= self._agreed_through}
         self._last = writer.finish(agreed)
         self._unsent.append(self._last)
         self._has_unsent.set()
 
-    async def _look_forever(self) -> None:
-        """Of what was written long ago something may be gone, or bad: that is said while a new backup can be taken."""
+    async def _scrub_forever(self) -> None:
+        """Scrub old segments, so that corruption is reported while the operator can still take a new backup."""
         while True:
             looks, is_more = look_over(self._folder), True
             while is_more:
                 await trio.sleep(self._options.look_every_s)
                 is_more = await trio.to_thread.run_sync(next, looks, False)
 
-    # --- to where it is safe ---
+    # --- shipping ---
 
     async def _send_forever(self) -> None:
         while True:
@@ -300,7 +303,7 @@ class Archiver:
             self._has_unsent = trio.Event()
 
     async def _send_all(self) -> None:
-        async with self._is_sending:  # what is left at the end, and what is under way, are the same segments
+        async with self._is_sending:  # the final pass at shutdown must not ship a segment that is in flight
             await self._send_each()
 
     async def _send_each(self) -> None:
@@ -309,16 +312,16 @@ class Archiver:
             if self._words:
                 await self._send(segment)
                 if self._sent is not None:
-                    self._sent.path.unlink(missing_ok=True)  # the newest one stays: the next has to follow on it
+                    self._sent.path.unlink(missing_ok=True)  # the newest segment stays, because the next links to it
                 self._sent = segment
             self._unsent.remove(segment)
             self._on_segment(segment)
-            if self._is_its_log:
+            if self._is_same_log:
                 with suppress(ReplogError):
                     await note_safe(self._members, self._cluster_id, archived_through=segment.facts.last_slot)
 
     async def _send(self, segment: Segment) -> None:
-        """Until the command takes it."""
+        """Run the shipping command for ``segment`` until it succeeds."""
         path = str(segment.path)
         words = [word.replace("{}", path) for word in self._words]
         while True:
@@ -326,38 +329,38 @@ class Archiver:
                 done = await trio.run_process(words, check=False, capture_stderr=True, stdin=subprocess.DEVNULL)
                 if not done.returncode:
                     return
-                how = f"ended with {done.returncode}: {done.stderr.decode(errors='replace').strip()[-200:]}"
-            except OSError as error:  # it is being exchanged for another one, or there is no memory for it
+                how = f"exited with code {done.returncode}: {done.stderr.decode(errors='replace').strip()[-200:]}"
+            except OSError as error:  # the program is being replaced, or memory is short
                 how = f"can't be run: {error.strerror}"
-            self._on_trouble(f"{path}: {words[0]} {how}; it is tried again")
+            self._on_trouble(f"{path}: {words[0]} {how}; retrying")
             await trio.sleep(_SEND_AGAIN_S)
 
 
 class Standstill:
-    """Tells a log that does not grow from one of which nothing comes."""
+    """Distinguishes an idle log from a stalled log reader."""
 
     def __init__(self) -> None:
         self._through = self._position = 0
-        """What had come, and where the cluster was, when it was looked at last."""
-        self._told_through = -1
+        """The last slot received, and the cluster's last slot, at the previous check."""
+        self._reported_through = -1
 
     def is_new(self, through: int, position: int) -> bool:
-        """Whether nothing has come since the last look though there was more by then; each time is told once."""
-        is_standing = through == self._through < min(self._position, position) and through != self._told_through
+        """Return whether no slot arrived since the last check although the cluster had more. True once per stall."""
+        is_standing = through == self._through < min(self._position, position) and through != self._reported_through
         self._through, self._position = through, position
         if is_standing:
-            self._told_through = through
+            self._reported_through = through
         return is_standing
 
 
-def _words_of(command: str) -> list[str]:
-    """The words of a command, with ``{}`` for the segment's path. Raises ``ConfigError``."""
+def _split_command(command: str) -> list[str]:
+    """Split a shipping command into arguments, with ``{}`` for the segment's path. Raises ``ConfigError``."""
     if not command:
         return []
     try:
         words = shlex.split(command)
     except ValueError as error:
-        raise ConfigError(f"the command {command!r:.200} can't be read as a shell's words: {error}.") from None
+        raise ConfigError(f"cannot split the command {command!r:.200} into shell words: {error}.") from None
     if not words or shutil.which(words[0]) is None:
-        raise ConfigError(f"the command {command!r:.200} names no program that is here and may be run.")
+        raise ConfigError(f"the command {command!r:.200} does not name an executable program; check its path.")
     return words if "{}" in command else [*words, "{}"]

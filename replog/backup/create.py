@@ -1,15 +1,10 @@
-"""Takes a backup of a running cluster: reads a node's state beside its work, and keeps it if a quorum has the same.
+"""Take a backup of a running cluster: copy one node's state, and keep the copy if a quorum shares that state.
 
-It is taken from whoever the commands wait for least: a learner, else a follower. One that is up and cut off from the
-others comes last.
+The source is the node that affects commands least: a learner if there is one, otherwise a follower. A node that is
+partitioned from the others comes last.
 
-Never: call a backup done whose state a quorum was not seen to share.
-
-Reads a node's whole state from its directory, on the machine that it runs on.
-
-It is half the work of asking the node for it, and none of that is the node's.
-
-Never: write there.
+On a node's own machine, the state can be read directly from its data directory. That takes half the CPU time of a
+request to the node, and none of it in the node's process. This module never writes to that directory.
 """
 
 from __future__ import annotations
@@ -38,39 +33,42 @@ from replog.storage.state.snapshot_stream import LmdbStateSnapshot
 
 from .retention import checked, partial_of, place_of
 
-_PIECE_BYTES: Final = 2**20
+_CHUNK_BYTES: Final = 2**20
 _PAUSE_S: Final = 0.1
-_REST: Final = 0.6
-"""For each second of work, so many seconds are left to the nodes of this machine: they keep four fifths of their speed
-on two processors that they fill."""
+_SLEEP_PER_WORK_S: Final = 0.6
+"""Seconds to sleep per second of copying. Nodes that fill this machine's two cores keep four fifths of their
+throughput.
+"""
 
 
 def owner_of(directory: Path, endpoints: Sequence[str], statuses: Mapping[str, NodeStatus], named: str) -> str:
-    """The name of the node that runs on it. Raises ``Refused`` if none of those that answer does, or not who was
-    ``named``."""
+    """Return the name of the running node that uses ``directory``.
+
+    Raises:
+        Refused: No responding node uses the directory, or that node is not ``named``.
+    """
     refuse_unformatted(directory)
     identity = read_identity(directory)
     if identity is None:
-        raise Refused(f"the identity file of {directory} is damaged; replog verify {quote(str(directory))} says more.")
+        raise Refused(f"the identity file of {directory} is corrupt; run: replog verify {quote(str(directory))}")
     name = node_name(identity.node)
     if named not in ("", name):
-        raise Refused(f"{directory} is {name}'s, not {named}'s; name one of them.")
+        raise Refused(f"{directory} belongs to {name}, not to {named}; give either the node or the directory.")
     for status in statuses.values():
         if (status.node, status.incarnation) == (name, identity.incarnation.hex()):
             return name
     raise Refused(
-        f"{directory} belongs to {name} of the cluster {identity.cluster.hex()[:8]}, and no node that answers at "
-        f"{', '.join(endpoints)} runs on it."
+        f"{directory} belongs to {name} of cluster {identity.cluster.hex()[:8]}, but no node that answers at "
+        f"{', '.join(endpoints)} uses that directory."
     )
 
 
 async def copy_state(directory: Path, writer: BackupWriter, *, at_least: int, progress: Callable[[int], None]) -> bytes:
-    """Write the state in a node's directory, once it stands at the slot ``at_least``; returns the snapshot's name.
+    """Copy the state in a data directory once it has reached slot ``at_least``, and return the snapshot's name.
 
-    Raises
-    ------
-    Unavailable: that took more than a minute.
-    OSError, StorageError, Damaged: the state can't be read, or the backup not be written.
+    Raises:
+        Unavailable: The state did not reach that slot within a minute.
+        OSError, StorageError, Damaged: The state cannot be read, or the backup cannot be written.
     """
     given_up_s = anyio.current_time() + NEWER_S
     while True:
@@ -87,16 +85,16 @@ async def _copy(snapshot: LmdbStateSnapshot, writer: BackupWriter, progress: Cal
     is_last = False
     while not is_last:
         began_s = anyio.current_time()
-        data, is_last = snapshot.read(writer.stream_bytes, _PIECE_BYTES)
+        data, is_last = snapshot.read(writer.stream_bytes, _CHUNK_BYTES)
         writer.add(data)
         progress(writer.stream_bytes)
-        await anyio.sleep(_REST * (anyio.current_time() - began_s))
+        await anyio.sleep(_SLEEP_PER_WORK_S * (anyio.current_time() - began_s))
 
 
 COMPARE_TIMEOUT_S: Final = 30.0
-_LOOK_AGAIN_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.1
 READY_S: Final = 3.0
-"""A node that has not applied by then what was acknowledged is left for the next one."""
+"""How long a candidate source may take to apply all acknowledged commands before the next one is tried."""
 
 
 async def take_backup(
@@ -109,28 +107,26 @@ async def take_backup(
     tls: TlsChoice = None,
     progress: Progress = lambda _done, _all: None,
 ) -> tuple[Path, BackupFacts]:
-    """Save the state of a running cluster; returns the file and what it is. Whoever was interrupted calls it again.
+    """Back up a running cluster, and return the file's path and header.
 
-    All is in it that was acknowledged before this was called.
+    The backup contains every command that was acknowledged before the call. An interrupted call can be repeated.
 
-    Parameters
-    ----------
-    endpoints: ``host:port``; one is enough to find the others.
-    target: a folder, made if absent, in which the backup gets a name of its own; or a file, which is made or replaced
-        as a whole: one that is there, or is called like ``name.backup``.
-    node: from whom; empty: from a learner, else a follower.
-    directory: of one of the nodes, on this machine: its state is read there, with half the work and none of the node's.
-    is_compared: whether a quorum must be seen to have the same state; False where there is none any more.
-    tls: as for ``connect``; the client needs the roles ``read`` and ``backup``.
-    progress: told how many bytes have come, and about how many there are.
+    Args:
+        endpoints: ``host:port`` addresses. One is enough to find the other nodes.
+        target: A directory, created if absent, in which the backup gets a generated name. A path that is an existing
+            file or ends in ``.backup`` is written or replaced atomically instead.
+        node: The node to copy. If empty, a learner is preferred, then a follower.
+        directory: The data directory of a node on this machine, to read directly. This halves the CPU time.
+        is_compared: Whether a quorum must confirm the state. Pass False if the cluster has lost its quorum.
+        tls: As for ``connect``. The client needs the roles ``read`` and ``backup``.
+        progress: Called with the bytes received and the estimated total.
 
-    Raises
-    ------
-    Unavailable: in time no node answers or goes on, no leader answers, or no quorum is seen to have the same state.
-    Refused: there is no such node, or it contradicts others; or another process writes a backup there, or something
-        else is there than a backup.
-    StorageError, Damaged: the state in ``directory`` can't be read.
-    OSError: the file can't be written.
+    Raises:
+        Unavailable: No node or no leader answered in time, the transfer stalled, or no quorum confirmed the state.
+        Refused: The node does not exist or has diverged, another process is writing a backup to ``target``, or
+            ``target`` is a file that is not a backup.
+        StorageError, Damaged: The state in ``directory`` cannot be read.
+        OSError: The backup cannot be written.
     """
     target = checked(target)
     statuses = await ask_cluster(endpoints, tls=tls)
@@ -143,7 +139,7 @@ async def take_backup(
         acknowledged = await acknowledged_through(endpoints, candidates[0][1].cluster_id, tls) if is_compared else 0
         address, source = await _first_ready(candidates, acknowledged, tls)
         at_least = max(source.applied_through, acknowledged)
-        sized = partial(_sized, progress, source.state_bytes)
+        sized = partial(_report_progress, progress, source.state_bytes)
         if directory is None:
             snapshot = await _read(StateReader(address, at_least=at_least, tls=tls), writer, sized)
         else:
@@ -162,25 +158,24 @@ async def take_backup(
 
 
 async def acknowledged_through(endpoints: Sequence[str], cluster_id: str, tls: TlsChoice = None) -> int:
-    """All that was acknowledged before this was called stands in the slots up to here.
+    """Return a slot that covers every command acknowledged before the call.
 
-    Raises
-    ------
-    Unavailable: nobody came to lead in time, and nobody else knows it.
+    Raises:
+        Unavailable: No leader answered in time. Only a leader knows this slot.
     """
     with anyio.move_on_after(COMPARE_TIMEOUT_S):
         while True:
             if (through := await ask_acknowledged(endpoints, cluster_id, tls=tls)) is not None:
                 return through
-            await anyio.sleep(_LOOK_AGAIN_S)
+            await anyio.sleep(_POLL_INTERVAL_S)
     raise Unavailable(
-        f"no leader answered within {COMPARE_TIMEOUT_S:.0f} s, and nobody else knows all that was acknowledged, so no "
-        "backup was taken. If there is no quorum any more, --unchecked keeps what is left."
+        f"no backup was taken: no leader answered within {COMPARE_TIMEOUT_S:.0f} s, and only a leader knows which "
+        "commands were acknowledged. If the cluster has lost its quorum, use --unchecked to save one node's state."
     )
 
 
-def _sized(progress: Progress, state_bytes: int, done: int) -> None:
-    """The file's size is what is known of how much comes."""
+def _report_progress(progress: Progress, state_bytes: int, done: int) -> None:
+    """Report progress, with the size of the state file as the estimated total."""
     progress(done, max(state_bytes, done))
 
 
@@ -212,7 +207,7 @@ def _facts_of(
 
 
 async def _read(reader: StateReader, writer: BackupWriter, progress: Callable[[int], None]) -> bytes:
-    """Write what a node gives; returns the snapshot's name."""
+    """Write the snapshot that a node sends to the backup, and return the snapshot's name."""
     async with aclosing(reader.pieces()) as pieces:
         async for piece in pieces:
             if not piece.position:
@@ -223,18 +218,20 @@ async def _read(reader: StateReader, writer: BackupWriter, progress: Callable[[i
 
 
 def _candidates(statuses: Mapping[str, NodeStatus], name: str, *, is_compared: bool) -> list[tuple[str, NodeStatus]]:
-    """From whom it may be taken, and where each is; the best first, and whoever is named alone. Raises ``Refused``."""
+    """Return the possible backup sources with their addresses, best first, or only the node ``name``. Raises
+    ``Refused``.
+    """
     if name:
         named = [(address, status) for address, status in statuses.items() if status.node == name]
         if not named:
-            raise Refused(f"{name} does not answer; those that do: {', '.join(sorted(_names(statuses)))}.")
+            raise Refused(f"{name} does not answer; these nodes do: {', '.join(sorted(_names(statuses)))}.")
         if named[0][1].role == "witness":
             raise Refused(f"{name} is a witness and keeps no state; take the backup from another node.")
         return named[:1]
 
     def unfitness(one: tuple[str, NodeStatus]) -> tuple[int | bool, ...]:
         status = one[1]
-        lacks = 0 if is_compared else -status.applied_through  # where nobody leads, nobody catches up any more
+        lacks = 0 if is_compared else -status.applied_through  # without a leader, no node catches up
         cost = status.role == "leader", status.is_voter
         return is_removed(status), lacks, _is_cut_off(status), bool(status.problem), *cost, -status.applied_through
 
@@ -244,24 +241,24 @@ def _candidates(statuses: Mapping[str, NodeStatus], name: str, *, is_compared: b
     newest = max(statuses.values(), key=lambda status: status.membership_version)
     found = sorted((one for one in statuses.items() if one[1].role != "witness"), key=unfitness)
     if not found:
-        raise Refused(f"only {newest.node} answers, a witness, which keeps no state; start a node that keeps it.")
+        raise Refused(f"only the witness {newest.node} answers, and it keeps no state; start a node that has a state.")
     return [one for one in found if not is_removed(one[1])] or found[:1]
 
 
 def _is_cut_off(status: NodeStatus) -> bool:
-    """Whether it answers, and nothing new comes to it."""
+    """Return whether a responding node is partitioned, so that it receives no new slots."""
     return not status.leader or (bool(status.links) and all(status.links.values()))
 
 
 async def _first_ready(
     candidates: Sequence[tuple[str, NodeStatus]], acknowledged: int, tls: TlsChoice
 ) -> tuple[str, NodeStatus]:
-    """The first that has what was acknowledged, or comes to it soon; if none does, the first is waited for."""
+    """Return the first candidate that applies slot ``acknowledged`` within ``READY_S``, or else the first candidate."""
     for address, status in candidates if len(candidates) > 1 else ():
         applied_through = status.applied_through
         with anyio.move_on_after(READY_S):
             while applied_through < acknowledged:
-                await anyio.sleep(_LOOK_AGAIN_S)
+                await anyio.sleep(_POLL_INTERVAL_S)
                 with suppress(Unavailable):
                     applied_through = (await ask_status(address, tls=tls)).applied_through
             return address, status
@@ -269,7 +266,7 @@ async def _first_ready(
 
 
 def _check_comparable(source: NodeStatus, statuses: Mapping[str, NodeStatus]) -> None:
-    """Raise ``Refused`` where witnesses make up the quorum: they have no state that could be compared."""
+    """Raise ``Refused`` if the responding quorum includes witnesses, which have no state to compare."""
     answering = _names(statuses)
     states = [voter for voter in source.voters if voter not in source.witnesses]
     there = [voter for voter in states if voter in answering]
@@ -277,8 +274,8 @@ def _check_comparable(source: NodeStatus, statuses: Mapping[str, NodeStatus]) ->
     if source.witnesses and len(there) < needed:
         away = ", ".join(voter for voter in states if voter not in answering)
         raise Refused(
-            f"{needed} voters have to have the same state, and {away} does not answer: bring it back or replace it, or "
-            f"keep the state of {source.node} as it is (--unchecked)."
+            f"{needed} voters must confirm the state, but {away} does not answer. Restart or replace that node, or use "
+            f"--unchecked to save the state of {source.node} without confirmation."
         )
 
 
@@ -287,14 +284,13 @@ def _names(statuses: Mapping[str, NodeStatus]) -> set[str]:
 
 
 async def _wait_until_shared(address: str, source: NodeStatus, meta: Meta, tls: TlsChoice) -> None:
-    """Until a quorum is seen to have the state that was saved, or one that came of it.
+    """Wait until a quorum has the saved state or a later state derived from it.
 
-    Digests are chained: nodes that agree after a slot agreed after each one before it.
+    Digests are chained, so nodes that agree at one slot also agreed at every earlier slot.
 
-    Raises
-    ------
-    Refused: the node that it was taken from contradicts others.
-    Unavailable: it is not seen in time.
+    Raises:
+        Refused: The source node has diverged, or has installed a snapshot meanwhile.
+        Unavailable: No quorum confirmed the state in time.
     """
     with anyio.move_on_after(COMPARE_TIMEOUT_S):
         while True:
@@ -303,28 +299,28 @@ async def _wait_until_shared(address: str, source: NodeStatus, meta: Meta, tls: 
             if own is not None:
                 if own.is_contradicted or own.counters.get("chunks_stored") != source.counters.get("chunks_stored"):
                     raise Refused(
-                        f"{own.node} {own.problem or 'was given the state of another node meanwhile'}: what was saved "
-                        "is not kept. Take the backup from another node (--node)."
+                        f"the backup was discarded: {own.node} {own.problem or 'installed a snapshot meanwhile'}. "
+                        "Take the backup from another node (--node)."
                     )
                 if is_shared(own, list(statuses.values()), meta):
                     return
-            await anyio.sleep(_LOOK_AGAIN_S)
+            await anyio.sleep(_POLL_INTERVAL_S)
     raise Unavailable(
-        f"no quorum was seen to have the state of {source.node} at slot {meta.applied_through:,} within "
-        f"{COMPARE_TIMEOUT_S:.0f} s, so it is not kept. If there is no quorum any more, --unchecked keeps it."
+        f"the backup was discarded: no quorum confirmed the state of {source.node} at slot {meta.applied_through:,} "
+        f"within {COMPARE_TIMEOUT_S:.0f} s. If the cluster has lost its quorum, use --unchecked to skip this check."
     )
 
 
 def is_shared(own: NodeStatus, statuses: Sequence[NodeStatus], meta: Meta) -> bool:
-    """Whether a quorum of the voters has what ``own`` has, at ``meta`` or later."""
+    """Return whether a quorum of voters matches the digest of node ``own`` at the backup's slot or a later one."""
     if own.agreed_through >= meta.applied_through:
         return True
-    held = {mark for mark in _marks(own) if mark[0] >= meta.applied_through}
+    held = {mark for mark in _digests(own) if mark[0] >= meta.applied_through}
     held.add((meta.applied_through, meta.digest.hex()))
-    agreeing = {status.node for status in statuses if held & _marks(status)}
+    agreeing = {status.node for status in statuses if held & _digests(status)}
     return len(agreeing & set(own.voters)) > len(own.voters) // 2
 
 
-def _marks(status: NodeStatus) -> set[tuple[int, str]]:
-    """Where its state stands, or stood, by slot and digest."""
+def _digests(status: NodeStatus) -> set[tuple[int, str]]:
+    """Return the (slot, digest) pairs of a node's current state and of its last checkpoint."""
     return {(status.applied_through, status.digest), (status.checkpoint_slot, status.checkpoint_digest)}

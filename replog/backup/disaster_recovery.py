@@ -1,11 +1,11 @@
-"""A new cluster from what is left of one whose quorum is lost, by a plan that a person has read.
+"""Disaster recovery: create a new cluster from the surviving data of one that lost its quorum, by a reviewed plan.
 
-It is a restore whose backup is the newest state that is left, and whose archive are the logs that are left. Where no
-state leads to them, since only a witness is left, say, it begins with a backup that does. So what holds for a restored
-cluster holds here: it has an id of its own, numbers far above the old ones, and runs no command of an old session a
-second time. Lost nodes that come back belong to a cluster in which nobody is any more.
+Recovery works like a restore. The newest surviving state takes the place of the backup, and the surviving logs take the
+place of the archive. If no state connects to the logs, for example because only a witness survived, recovery starts
+from a backup. As after a restore, the new cluster has its own id and much higher slot numbers, and it never repeats a
+command of an old session. A lost node that returns belongs to the old cluster and cannot join.
 
-The directories that are left are read and never written: whatever goes wrong, it can be tried again.
+Recovery only reads the surviving directories, so a failed attempt can be repeated.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ from .restore import load_into
 _DATA_FILE: Final = "data.mdb"
 
 
-def _nobody(_text: str) -> None:
-    """Hears what is being done."""
+def _ignore(_text: str) -> None:
+    """Ignore a progress message."""
 
 
-class Found(msgspec.Struct, frozen=True, kw_only=True):
-    """One directory, as it was looked at; ``mark`` changes with whatever is written there."""
+class SurveyedDirectory(msgspec.Struct, frozen=True, kw_only=True):
+    """One surviving directory as the survey found it. ``mark`` is a fingerprint that changes with every write."""
 
     path: str
     node: str
@@ -59,7 +59,9 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OpenSlot(msgspec.Struct, frozen=True, kw_only=True):
-    """A slot that may have been chosen as it stands here; ``held_by`` names those who have accepted something there."""
+    """A slot that may have been chosen with the surviving value. ``held_by`` lists the nodes that accepted a value for
+    it.
+    """
 
     slot: Slot
     held_by: list[str]
@@ -68,19 +70,18 @@ class OpenSlot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """What will be done, for a person to read; ``through`` may be lowered by hand.
+    """A recovery plan for the operator to review. The operator may lower ``through``.
 
-    Parameters
-    ----------
-    says: the same in sentences.
-    voters: where a change of members may have been chosen, those before and after it.
-    lost: voters of whom nothing that can be trusted is left; they must never run again.
-    begins_with: the directory, or the backup, whose state it begins with; empty: the log is run from its first slot.
-    chosen_through: slots up to here were surely chosen, and are there.
-    through: slots up to here will be there.
-    is_complete: nothing that was acknowledged is lost; else something may be that stood above ``chosen_through``.
-    open_slots: those above ``chosen_through``.
-    left_out: slots of which something is left, above one that is lost.
+    Attributes:
+        says: The plan in sentences.
+        voters: The voters. If a membership change may have been chosen, those before and after it.
+        lost: Voters with no trustworthy surviving data. They must never run again.
+        begins_with: The directory or backup that supplies the initial state. If empty, the log is replayed from slot 1.
+        chosen_through: The last slot that is known to be chosen and is recoverable.
+        through: The last slot that the new cluster will contain.
+        is_complete: True if no acknowledged command is lost. Otherwise commands above ``chosen_through`` may be lost.
+        open_slots: The slots above ``chosen_through``.
+        left_out: Surviving slots that cannot be used because an earlier slot is lost.
     """
 
     says: list[str]
@@ -88,7 +89,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     members_version: int
     voters: list[str]
     lost: list[str]
-    directories: list[Found]
+    directories: list[SurveyedDirectory]
     begins_with: str
     chosen_through: Slot
     through: Slot
@@ -99,33 +100,31 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write_plan(path: Path, plan: RecoveryPlan) -> None:
-    """For a person to read, and perhaps to change. Raises ``OSError``, and ``Refused`` if something else is there."""
+    """Write the plan as indented JSON. Raises ``OSError``, or ``Refused`` if ``path`` is a file that is not a plan."""
     write_durably(replaceable(path, b'{\n  "says": '), msgspec.json.format(msgspec.json.encode(plan), indent=2) + b"\n")
 
 
 def read_plan(path: Path) -> RecoveryPlan:
-    """Raises ``ConfigError`` if it is none, and ``OSError``."""
+    """Read a plan file. Raises ``OSError``, or ``ConfigError`` if the file is not a plan."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=RecoveryPlan)
     except msgspec.DecodeError as error:
-        raise ConfigError(f"{path} is no plan of `replog recover survey`: {error}.") from None
+        raise ConfigError(f"{path} is not a plan written by `replog recover survey`: {error}.") from None
 
 
-def make_plan(directories: Sequence[Path], *, backup: Path | None = None, tell: Tell = _nobody) -> RecoveryPlan:
-    """Look at what is left, and say what can be had back of it. Nothing is changed.
+def make_plan(directories: Sequence[Path], *, backup: Path | None = None, tell: Tell = _ignore) -> RecoveryPlan:
+    """Inspect the surviving directories, without changing them, and return a recovery plan.
 
-    Parameters
-    ----------
-    directories: data directories of stopped nodes, or copies of them: all that are left.
-    backup: one of the cluster, to begin with where no state that is left leads to the logs.
-    tell: told what is being done, which takes long where the state is large.
+    Args:
+        directories: All surviving data directories, or copies of them. Their nodes must be stopped.
+        backup: A backup of the cluster, used if no surviving state connects to the logs.
+        tell: Called with progress messages. Reading a large state takes long.
 
-    Raises
-    ------
-    Refused: they are a quorum that has all it needs, and goes on by itself; or of different clusters, or the backup is;
-        or one is in use.
-    Damaged: the backup is.
-    StorageError, OSError: a log, or the backup, can't be read.
+    Raises:
+        Refused: The directories form a complete quorum and need no recovery, the directories or the backup are from
+            different clusters, or a directory is in use.
+        Damaged: The backup is corrupt.
+        StorageError, OSError: A log or the backup cannot be read.
     """
     with _surveyed([path.absolute() for path in directories], backup and backup.absolute(), tell) as found:
         return _plan(found)
@@ -161,7 +160,7 @@ def _plan(found: Survey) -> RecoveryPlan:
         voters=[node_name(node) for node in voters],
         lost=lost,
         directories=[
-            Found(
+            SurveyedDirectory(
                 path=str(one.path),
                 node=node_name(one.identity.node),
                 chosen_through=one.remains.chosen_through,
@@ -182,59 +181,57 @@ def _plan(found: Survey) -> RecoveryPlan:
 
 def _sentences(found: Survey, voter_count: int, lost: list[str]) -> list[str]:
     judgement = found.judgement
-    told = []
+    sentences = []
     if lost:
-        told.append(
+        sentences.append(
             f"{len(lost)} of {voter_count} voters are lost: {', '.join(lost)}. They must never run again: "
             "wipe their disks before their machines are started."
         )
     if len(judgement.memberships) > 1:
         change = judgement.memberships[-1]
-        told.append(
-            f"Whether the members were changed to version {change.version} nobody who is left knows. Its voters, "
-            f"{', '.join(map(node_name, change.voters))}, may have gone on, so they count as well as those before them."
+        sentences.append(
+            f"No surviving node knows whether the membership changed to version {change.version}. Its voters, "
+            f"{', '.join(map(node_name, change.voters))}, may have continued, so the plan counts both sets of voters."
         )
     if witnesses := stranded(judgement.memberships[-1], [one.remains for one in found.remnants]):
-        told.append(
-            f"{', '.join(map(node_name, sorted(witnesses)))} can't vote any more: a witness needs the log, and what it "
-            "lacks is in no log that is left."
+        sentences.append(
+            f"{', '.join(map(node_name, sorted(witnesses)))} can no longer vote: a witness catches up from a log, and "
+            "no surviving log has the slots that it is missing."
         )
     if found.backup is not None:
-        told.append(
-            f"The state comes from the backup {found.backup.path}, which stands at slot {found.base_through:,}."
-        )
+        sentences.append(f"The state comes from the backup {found.backup.path}, at slot {found.base_through:,}.")
     if found.through < judgement.chosen_through:
         if not found.through:
-            told.append("No whole state is left, and no log that begins with the first slot.")
-        told.append(
-            f"Slots {found.through + 1:,} to {found.lost_through:,} were chosen, and the logs that are left lack "
-            "some or all of them: THEY ARE LOST. Is there another directory, or a copy of one? Else look again with "
-            "the newest backup (`--backup`)."
+            sentences.append("No intact state survives, and no surviving log starts at the first slot.")
+        sentences.append(
+            f"Slots {found.through + 1:,} to {found.lost_through:,} were committed, but some or all of them are in no "
+            "surviving log: THEY ARE LOST. Look for another directory or a copy of one, or repeat the survey with the "
+            "newest backup (`--backup`)."
         )
         if found.lost_through < judgement.through:
-            told.append(
-                f"Slots {found.lost_through + 1:,} to {judgement.through:,} are there, and follow on a backup that "
-                f"stands at slot {found.lost_through:,} or later: keep these directories."
+            sentences.append(
+                f"Slots {found.lost_through + 1:,} to {judgement.through:,} survive and can be replayed on a backup of "
+                f"slot {found.lost_through:,} or later. Keep these directories."
             )
-        return told
-    told.append(f"Every slot up to {judgement.chosen_through:,} was surely chosen, and will be there.")
+        return sentences
+    sentences.append(f"Every slot up to {judgement.chosen_through:,} was committed and will be recovered.")
     if judgement.open_slots:
-        told.append(
-            f"Slots {judgement.chosen_through + 1:,} to {judgement.through:,} may have been chosen as they are left; "
-            "they will be there. Lower `through` to leave some out."
+        sentences.append(
+            f"Slots {judgement.chosen_through + 1:,} to {judgement.through:,} may have been committed and will be "
+            "recovered. Lower `through` to leave some out."
         )
     if judgement.is_complete:
-        told.append("Nothing that was acknowledged is lost.")
+        sentences.append("Nothing that was acknowledged is lost.")
     else:
-        told.append(
-            f"What the lost voters chose among themselves above slot {judgement.chosen_through:,} may be lost, though "
-            "clients were told that it was done: see what they did last."
+        sentences.append(
+            f"Acknowledged commands above slot {judgement.chosen_through:,} may be lost, if only the lost voters had "
+            "them. Check the clients' most recent commands."
         )
     if judgement.left_out:
-        told.append(
-            f"{len(judgement.left_out)} slots from {judgement.left_out[0]:,} on are left out: one before them is lost."
+        sentences.append(
+            f"{len(judgement.left_out)} slots from {judgement.left_out[0]:,} on are left out: an earlier slot is lost."
         )
-    return told
+    return sentences
 
 
 def recover(
@@ -247,27 +244,29 @@ def recover(
     founders: tuple[NodeId, ...] = (),
     node: NodeId | None = None,
     cluster: bytes = b"",
-    tell: Tell = _nobody,
+    tell: Tell = _ignore,
 ) -> tuple[Identity, Meta, Replayed]:
-    """Format ``directory`` for a founder of a new cluster that begins with what the plan says; returns whose it is,
-    where the state stood, and what came of the commands that led there.
+    """Format ``directory`` for a founder of a new cluster that starts with the state that the plan describes.
 
-    Parameters
-    ----------
-    make_machine: makes the state machine that the log was run by.
-    sessions: as they were on every node.
-    archive: of the lost cluster's log; it knows which state the replicas had behind some slots.
-    founders: the voters of the new cluster; none: the node whose state it begins with, alone.
-    node: whose directory this is; None: that one's.
-    cluster: as for ``restore_backup``.
-    tell: as for ``make_plan``.
+    Args:
+        plan: The reviewed recovery plan.
+        directory: The new data directory. It must be empty.
+        make_machine: Creates the state machine that the lost cluster ran.
+        sessions: The lost cluster's ``[sessions]`` settings.
+        archive: The lost cluster's log archive. Its digests verify the replay.
+        founders: The new cluster's voters. If empty, ``node`` is the only voter.
+        node: The founder that will use the directory. None means the node that supplies the state.
+        cluster: As for ``restore_backup``.
+        tell: As for ``make_plan``.
 
-    Raises
-    ------
-    Refused: something was written to a directory since the plan was made; or ``directory`` is not empty; or the state
-        machine, or Python, is not what the replicas ran.
-    Damaged: the archive is.
-    StorageError, OSError: something can't be read or written.
+    Returns:
+        The directory's identity, the position of the recovered state, and the counts of replayed commands.
+
+    Raises:
+        Refused: A surviving directory changed after the survey, ``directory`` is not empty, or the state machine or
+            Python version differs from the lost cluster's.
+        Damaged: The archive is corrupt.
+        StorageError, OSError: A file cannot be read or written.
     """
     with _held(plan, tell) as found:
         own = node or (found.base or found.remnants[0]).identity.node
@@ -275,7 +274,7 @@ def recover(
 
         def bring_in(folder: Path) -> bytes:
             nonlocal stood, replayed
-            tell(f"bringing the state to slot {plan.through:,}")
+            tell(f"replaying the log up to slot {plan.through:,}")
             store, replayed = _rebuilt(plan, found, folder, make_machine, sessions, archive)
             try:
                 stood = read_meta(store)
@@ -296,21 +295,20 @@ def verify_recovered(
     make_machine: Callable[[], Any],
     sessions: SessionOptions,
     archive: Path | None = None,
-    tell: Tell = _nobody,
+    tell: Tell = _ignore,
 ) -> tuple[Meta, Replayed]:
-    """Do all of the plan once more, in a folder that is thrown away, and compare what ``directory`` begins with.
+    """Repeat the recovery in a temporary directory, and compare the result with the state in ``directory``.
 
-    The same state machine makes the same mistakes: only an archive shows that it is not the one that the replicas ran.
+    A wrong state machine gives the same wrong result twice. Only the digests in an archive can detect that.
 
-    Raises
-    ------
-    Refused: as ``recover``; or the new node has run, or the directory is none of this plan.
-    Damaged: the two differ.
+    Raises:
+        Refused: As for ``recover``. Also if the new node has already run, or this plan did not create ``directory``.
+        Damaged: The two states differ.
     """
     with _held(plan, tell) as found, tempfile.TemporaryDirectory(prefix="replog-verify-") as folder:
         if not (directory / STATE_FOLDER).is_dir():
-            raise Refused(f"{directory} holds no recovered state: make it first, with `replog recover apply`.")
-        tell(f"bringing the state to slot {plan.through:,} once more")
+            raise Refused(f"{directory} holds no recovered state; run `replog recover apply` first.")
+        tell(f"replaying the log up to slot {plan.through:,} again")
         store, replayed = _rebuilt(plan, found, Path(folder) / STATE_FOLDER, make_machine, sessions, archive)
         expected = read_meta(store)
         store.close()
@@ -324,18 +322,18 @@ def verify_recovered(
     if restored is None or restored.cluster.hex() != plan.cluster_id:
         raise Refused(f"{directory} was not made by this plan.")
     if meta.applied_through != restored.position:
-        raise Refused(f"{directory} has run since: what it began with can't be compared any more.")
+        raise Refused(f"cannot verify {directory}: its node has run since the recovery and changed the state.")
     if (restored.slot, meta.digest) != (expected.applied_through, expected.digest):
         raise Damaged(
-            f"{directory} begins with slot {restored.slot:,}, and the plan leads to slot {expected.applied_through:,}, "
-            "or to another state there: remove it, and apply the plan again."
+            f"the state in {directory} (slot {restored.slot:,}) differs from the result of the plan (slot "
+            f"{expected.applied_through:,}). Remove the directory and apply the plan again."
         )
     return expected, replayed
 
 
 @contextmanager
 def _surveyed(paths: Sequence[Path], backup: Path | None, tell: Tell) -> Iterator[Survey]:
-    """What is left, and the backup, which is open as long as the block lasts."""
+    """Survey the directories, and keep the backup open for the duration of the block."""
     if backup is None:
         yield survey(paths, tell)
         return
@@ -348,7 +346,7 @@ def _surveyed(paths: Sequence[Path], backup: Path | None, tell: Tell) -> Iterato
 
 
 def _check_same_log(backup: BackupFile, found: Survey) -> None:
-    """Raises ``Refused`` if the backup is of another log than is left, or if nothing shows that it is of this one."""
+    """Raise ``Refused`` unless the backup is known to be from the same log as the surviving directories."""
     genesis = next((one.genesis for one in found.remnants if one.genesis), b"")
     answers = set()
     for remnant in found.remnants:
@@ -356,31 +354,32 @@ def _check_same_log(backup: BackupFile, found: Survey) -> None:
             answers.add(is_same_log(backup.facts, log, genesis))
     if False in answers or found.remnants[0].identity.cluster.hex() != backup.facts.cluster_id:
         raise Refused(
-            f"{backup.path} is of another cluster than these directories, if only of one begun anew under the same "
-            "name: name a backup of theirs."
+            f"{backup.path} is from another cluster than these directories, possibly one with the same name; use a "
+            "backup of their cluster."
         )
     if True not in answers:
         raise Refused(
-            f"nothing in these directories shows that {backup.path} is of their cluster, and not of one begun anew "
-            "under its name: name a later backup, or bring another directory."
+            f"cannot verify that {backup.path} is from the cluster of these directories and not from a recreated "
+            "cluster with the same name; use a later backup, or add another surviving directory."
         )
 
 
 @contextmanager
 def _held(plan: RecoveryPlan, tell: Tell) -> Iterator[Survey]:
-    """What the plan speaks of, looked at again, and kept from running as long as the block lasts."""
+    """Survey the plan's directories again, check that they are unchanged, and lock them during the block."""
     paths = [Path(one.path) for one in plan.directories]
     begins_with = Path(plan.begins_with) if plan.begins_with else None
     with _surveyed(paths, None if begins_with in paths else begins_with, tell) as found, ExitStack() as stack:
         for before, remnant in zip(plan.directories, found.remnants, strict=True):
             if remnant.mark != before.mark:
                 raise Refused(
-                    f"{before.path} was written to since the plan was made: has its node run? Look again "
-                    "(`replog recover survey`)."
+                    f"{before.path} has changed since the plan was made, perhaps because its node ran. Run "
+                    "`replog recover survey` again."
                 )
         if not found.base_through <= plan.through <= found.through:
             raise Refused(
-                f"the plan says `through` slot {plan.through:,}; it can be {found.base_through:,} to {found.through:,}."
+                f"`through` in the plan must be a slot from {found.base_through:,} to {found.through:,}, "
+                f"not {plan.through:,}."
             )
         for path in paths:
             stack.callback(DirectoryLock(path).release)
@@ -388,10 +387,10 @@ def _held(plan: RecoveryPlan, tell: Tell) -> Iterator[Survey]:
 
 
 def _known_digests(archive: Path, cluster_id: str) -> dict[Slot, str]:
-    """Raises ``Refused`` if the archive is of another cluster."""
+    """Return the archive's state digests by slot. Raises ``Refused`` if the archive is from another cluster."""
     segments = [segment for chain in chains(archive) for segment in chain if segment.facts.cluster_id == cluster_id]
     if not segments:
-        raise Refused(f"the archive {archive} has nothing of cluster {cluster_id}: name another folder.")
+        raise Refused(f"the archive {archive} has no segment of cluster {cluster_id}; use another directory.")
     return digests_of(segments)
 
 
@@ -403,7 +402,7 @@ def _rebuilt(
     sessions: SessionOptions,
     archive: Path | None,
 ) -> tuple[LmdbStateStore, Replayed]:
-    """A copy of the newest state, or the backup's, with what the logs have beyond it."""
+    """Copy the newest surviving state or load the backup, then replay the surviving logs on it."""
     if found.backup is not None:
         refuse_other_python(found.backup.facts.terms)
     digests = _known_digests(archive, plan.cluster_id) if archive else {}
@@ -414,8 +413,8 @@ def _rebuilt(
     try:
         if found.backup is not None:
             load_into(store, found.backup, folder.parent)
-        stands_at = store.durable_through  # a flush whose last step failed is finished by opening it
-        slots = ((slot, value) for slot, value in values_left(found) if slot > stands_at)
+        durable_through = store.durable_through  # opening the store completes a flush whose last step failed
+        slots = ((slot, value) for slot, value in values_left(found) if slot > durable_through)
         applier = Applier(make_machine(), store, sessions)
         replayed = replay(applier, slots, through=plan.through, digests=digests)
     except BaseException:

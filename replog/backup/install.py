@@ -1,14 +1,14 @@
-"""Gives a stopped node the state of a backup of its own cluster, in the place of the one that it has.
+"""Replace a stopped node's state with a backup of its own cluster.
 
-A state that is removed is made again from the log, by the code that runs then. Where other code ran those commands
-first, or one of them is not deterministic, another one comes out than the other nodes have. So a state that has to be a
-certain one is taken from a node that has it. The new one is made beside the old one and takes its place in one step;
-whoever was interrupted calls again.
+A node whose state is deleted rebuilds it from the log with the current code. If the code has changed, or a command is
+not deterministic, the result differs from the other nodes' states. Installing a backup gives the node a known state
+instead. The new state is built beside the old one and replaces it atomically, so an interrupted call can be repeated.
 
-The first batch of the cluster says whether the backup fits, and the stamps of the log where a release before left no
-word of that. The cluster's id does not: one begun anew under the same name has the same.
+A recreated cluster has the same id as its predecessor. So the cluster's genesis decides whether the backup belongs to
+this log. If no genesis is recorded, the log's timestamps decide.
 
-Never: touch the log, which holds what the node promised. Its next start brings it to the state (``node.driver.reconcile``).
+This module never writes the log, which holds the node's promises. The next start reconciles the log with the state
+(``node.driver.reconcile``).
 """
 
 from __future__ import annotations
@@ -30,103 +30,104 @@ from replog.storage.state.read_only import read_genesis
 
 
 def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _done, _all: None) -> BackupFacts:
-    """Put the state of the backup ``path`` into the data directory of a stopped node; returns what it is.
+    """Install a backup as the state of a stopped node, and return the backup's header.
 
-    Parameters
-    ----------
-    progress: told how many bytes are read, and of how many.
+    Args:
+        path: The backup file.
+        directory: The node's data directory.
+        progress: Called with the bytes read and the total.
 
-    Raises
-    ------
-    Refused: the node runs, keeps no state, or has another log than the backup is of, or one that begins behind it;
-        ``path`` is no backup; or there is no room.
-    Damaged: the backup is; the node keeps the state that it has.
-    StorageError, OSError: something can't be read or written.
+    Raises:
+        Refused: The node is running or is a witness, its log belongs to another cluster or starts after the backup,
+            ``path`` is not a backup, or the disk is full.
+        Damaged: The backup is corrupt. The node keeps its state.
+        StorageError, OSError: A file cannot be read or written.
     """
     with BackupFile(path) as backup:
         opened = open_directory(directory)
         try:
             identity = read_identity(directory)
             if identity is None or identity.cluster.hex() != backup.facts.cluster_id:
-                owner = identity.cluster.hex() if identity else "nobody knows which cluster"
+                owner = identity.cluster.hex() if identity else "an unknown cluster"
                 raise Refused(
-                    f"{path} is of cluster {backup.facts.cluster_id}, and {directory} belongs to {owner}: take a "
-                    "backup of the cluster that the node belongs to."
+                    f"{path} is a backup of cluster {backup.facts.cluster_id}, but {directory} belongs to {owner}; "
+                    "use a backup of the node's own cluster."
                 )
             with open_pinned_log(opened.log_path) as log:
                 _check_fits(backup.facts, log, path, directory)
                 genesis = log.genesis() or read_genesis(opened.state_path) or noted_genesis(directory)
                 _check_same_log(backup.facts, log, genesis, path, directory)
-            _bring_in(backup, opened.state_path, progress)
+            _replace_state(backup, opened.state_path, progress)
         finally:
             opened.close()
         return backup.facts
 
 
 def _check_fits(facts: BackupFacts, log: PinnedLog, path: Path, directory: Path) -> None:
-    """Raises ``Refused`` where the node could not go on from the backup, or would lose what it has for it."""
+    """Raise ``Refused`` if the node could not continue from the backup, or would lose data by installing it."""
     if log.identity().node in log.membership().witnesses:
         raise Refused(
-            f"{directory} is a witness's, which keeps no state. Its log may be the only one that has what was chosen "
-            "last, and a state would take the place of that: install the backup on another node."
+            f"{directory} belongs to a witness, which keeps no state. Its log may be the only copy of the latest "
+            "commands, and installing a state would discard them. Install the backup on another node."
         )
     floor = log.position().compacted_through
     if not log.chosen_through:
         raise Refused(
-            f"the log of {directory} is empty, so nothing shows that {path} is of the same cluster. Start the node: it "
-            "takes the state from the others. A new cluster begins with a backup by `replog restore`."
+            f"cannot verify that {path} is from the same cluster, because the log of {directory} is empty. Start the "
+            "node: it fetches a snapshot from its peers. To create a new cluster from a backup, use `replog restore`."
         )
     if facts.slot < floor:
         raise Refused(
-            f"{path} stands at slot {facts.slot:,}, and the log of {directory} begins behind slot {floor:,}: what was "
-            f"done between them would be lost here. Take a backup that stands at slot {floor:,} or later."
+            f"{path} ends at slot {facts.slot:,}, but the log of {directory} starts after slot {floor:,}, so this node "
+            f"would lose the commands in between. Use a backup of slot {floor:,} or later."
         )
 
 
 def is_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes) -> bool | None:
-    """Whether the backup is of this log; None: nothing shows it.
+    """Return whether the backup was taken from this log, or None if there is no evidence either way.
 
-    Log time at a slot is the newest stamp up to there, and never falls (P11). Only what is known chosen counts: an
-    acceptance above that may have lost. An earlier time says little, since the slot with the newest stamp may be gone:
-    it counts only where nothing is known of the first batch.
+    The log time at a slot is the newest timestamp up to that slot, and it never decreases (P11). Only chosen slots
+    count, because an accepted value may still be replaced. A log time below the backup's is weak evidence, since the
+    slot with the newest timestamp may be compacted. It counts only if the genesis is unknown.
 
-    Parameters
-    ----------
-    genesis: with which batch the log began, as far as it is known here.
+    Args:
+        facts: The backup's header.
+        log: The node's log.
+        genesis: Identifies the log's first batch; empty if unknown.
     """
     through = min(facts.slot, log.chosen_through)
     records = log.slots(max(1, through - STAMPS_SLOTS + 1), through + 1)
     newest_ms = max((stamp_of(record.value) for _, record in records if not isinstance(record, Damaged)), default=0)
-    is_told = bool(genesis and facts.genesis)
+    is_genesis_known = bool(genesis and facts.genesis)
     if (
-        (is_told and genesis.hex() != facts.genesis)
+        (is_genesis_known and genesis.hex() != facts.genesis)
         or newest_ms > facts.log_time_ms
-        or (not is_told and through == facts.slot and 0 < newest_ms < facts.log_time_ms)
+        or (not is_genesis_known and through == facts.slot and 0 < newest_ms < facts.log_time_ms)
     ):
         return False
-    return True if is_told or newest_ms else None
+    return True if is_genesis_known or newest_ms else None
 
 
 def _check_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes, path: Path, directory: Path) -> None:
-    """Raises ``Refused`` if the backup is of another log, or if nothing shows that it is of this one."""
+    """Raise ``Refused`` unless the backup is known to be from this log."""
     is_same = is_same_log(facts, log, genesis)
     if is_same is None:
         raise Refused(
-            f"nothing in {directory} shows that {path} is of the same cluster, and not of one begun anew under its "
-            "name, so what the node has might be lost. Start the node: it takes the state from the others. If it has "
-            "to be this one, stop the node again when the cluster has taken a command, and take a new backup."
+            f"cannot verify that {path} is from the cluster of {directory} and not from a recreated cluster with the "
+            "same name, so installing it could lose data. Start the node: it fetches a snapshot from its peers. If you "
+            "need this node to have a backup's state, submit a command, take a new backup, and stop the node again."
         )
     if not is_same:
         through = min(facts.slot, log.chosen_through)
         raise Refused(
-            f"{directory} has another log at slot {through:,} than {path} is of: that of another cluster with the same "
-            "name, begun anew before or after. Take a new backup of the cluster that the node belongs to."
+            f"the log of {directory} differs from {path} at slot {through:,}: the backup is from another cluster with "
+            "the same name. Take a new backup of the node's own cluster."
         )
 
 
-def _bring_in(backup: BackupFile, folder: Path, progress: Progress) -> None:
+def _replace_state(backup: BackupFile, folder: Path, progress: Progress) -> None:
     fresh = folder / FRESH_FOLDER
-    remove_folder(fresh)  # a call that was killed left it
+    remove_folder(fresh)  # left by a call that was killed
     try:
         _load(backup, fresh, progress)
         put_in_place(fresh / DATA_FILE, folder / DATA_FILE)
@@ -137,8 +138,8 @@ def _bring_in(backup: BackupFile, folder: Path, progress: Progress) -> None:
             raise
         size = f"{backup.facts.stream_bytes / 2**20:,.1f} MiB"
         raise Refused(
-            f"there is no room in {folder} for this state of {size} beside the one that is there, which stays: make "
-            "some on that disk, and give the command again."
+            f"not enough free space in {folder} to install a state of {size} beside the current one. The current state "
+            "is unchanged. Free some space and run the command again."
         ) from None
     finally:
         remove_folder(fresh)

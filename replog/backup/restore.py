@@ -1,8 +1,6 @@
-"""A new cluster from a backup: as it stood then or, with an archive of the log, at any later slot or moment.
+"""Create a new cluster from a backup, optionally replaying a log archive for point-in-time recovery.
 
-The state machine is needed only to replay an archive.
-
-Whether a backup can be restored: shown by doing it, in a folder that is thrown away.
+Only the replay needs the state machine. ``check_backup`` verifies a backup by restoring it into a temporary directory.
 """
 
 from __future__ import annotations
@@ -29,18 +27,18 @@ from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 
 _SESSIONS = "[sessions] "
-_TELL_EVERY_SLOTS = 1_000
+_PROGRESS_INTERVAL_SLOTS = 1_000
 
 
 @attrs.frozen(kw_only=True)
 class Point:
-    """Where a state is brought to beyond its backup, with the slots of an archive.
+    """The target of a point-in-time recovery. If neither limit is set, the whole archive is replayed.
 
-    Parameters
-    ----------
-    archive: its folder.
-    make_machine: makes the state machine that the log was run by.
-    slot, time_ms: the last slot, or the last moment of log time since 1970; neither: all that the archive has.
+    Attributes:
+        archive: The archive directory.
+        make_machine: Creates the state machine that the cluster ran.
+        slot: The last slot to replay.
+        time_ms: The last log time to replay, in milliseconds since 1970.
     """
 
     archive: Path
@@ -51,15 +49,14 @@ class Point:
 
 @attrs.frozen(kw_only=True)
 class Restored:
-    """A directory with which a new cluster begins.
+    """The result of a restore: a data directory for a founder of a new cluster.
 
-    Parameters
-    ----------
-    identity: whose it is.
-    facts: of the backup.
-    stood: the state at the point that it was brought to.
-    archived_ms: the newest moment that backup and archive know of; what was asked for may be later.
-    replayed: what came of the archive's commands; None: there was no archive.
+    Attributes:
+        identity: The node and cluster that the directory belongs to.
+        facts: The backup's header.
+        stood: The slot, log time and digest of the restored state.
+        archived_ms: The latest log time in the backup and the archive. The requested time may be later.
+        replayed: The counts of replayed and failed commands, or None without an archive.
     """
 
     identity: Identity
@@ -79,24 +76,24 @@ def restore_backup(
     point: Point | None = None,
     progress: Progress = lambda _done, _all: None,
 ) -> Restored:
-    """Format ``directory`` for a founder of a new cluster that begins with what a backup has.
+    """Format ``directory`` for a founder of a new cluster that starts with the backup's state.
 
-    Whoever was interrupted calls it again. Nodes and clients of the cluster that was backed up are refused by it.
+    An interrupted call can be repeated. The new cluster refuses the nodes and clients of the cluster that was backed
+    up.
 
-    Parameters
-    ----------
-    path: the backup.
-    directory: made if absent; must be empty.
-    founders: the voters that the new cluster begins with; each needs the same backup, and the same ``point``.
-    cluster: the new cluster's id, as the first founder's call has returned it; empty: this is the first.
-    progress: told how many bytes of the backup, and then of the log, are read, and of how many.
+    Args:
+        path: The backup file.
+        directory: The new data directory. It is created if absent and must be empty.
+        node: The founder that will use the directory.
+        founders: The new cluster's voters. Each needs the same backup and the same ``point``.
+        cluster: The new cluster's id, as returned for the first founder. Empty for the first founder.
+        point: How far to replay an archive after the backup.
+        progress: Called with the bytes read and the total, for the backup and then for the archive.
 
-    Raises
-    ------
-    Refused: the directory is not empty, or has no room; ``path`` is no backup; or what is asked for does not fit
-        together.
-    Damaged: the backup, or the archive, is.
-    StorageError, OSError: something can't be read or written.
+    Raises:
+        Refused: The directory is not empty, the disk is full, ``path`` is not a backup, or the arguments do not match.
+        Damaged: The backup or the archive is corrupt.
+        StorageError, OSError: A file cannot be read or written.
     """
     with BackupFile(path) as backup:
         facts = backup.facts
@@ -130,35 +127,39 @@ def restore_backup(
 def load_into(
     store: LmdbStateStore, backup: BackupFile, directory: Path, progress: Progress = lambda _done, _all: None
 ) -> None:
-    """Load a backup where nobody waits until there is room. Raises ``Refused`` then, else as ``BackupFile.load``."""
+    """Load a backup into ``store`` like ``BackupFile.load``, but raise ``Refused`` if the disk is full."""
     try:
         backup.load(store, progress)
     except StorageFull:
         size = f"{backup.facts.stream_bytes / 2**20:,.1f} MiB"
         raise Refused(
-            f"there is no room for this state of {size} where {directory} is: make some, or name a folder on another "
-            "disk, and give the command again."
+            f"not enough free space for a state of {size} on the disk of {directory}. Free some space or use a "
+            "directory on another disk, and run the command again."
         ) from None
 
 
 def _slots(segments: Sequence[Segment], facts: BackupFacts, progress: Progress) -> Iterator[tuple[Slot, bytes]]:
-    """What follows on the backup."""
+    """Yield the archived slots after the backup's slot, and report progress."""
     all_bytes = sum(segment.facts.value_bytes for segment in segments)
     done = 0
     for slot, value in slots_after(segments, facts.slot):
         done += len(value)
-        if not slot % _TELL_EVERY_SLOTS:
+        if not slot % _PROGRESS_INTERVAL_SLOTS:
             progress(done, all_bytes)
         yield slot, value
 
 
 def _segments(point: Point, facts: BackupFacts) -> list[Segment]:
-    """What of the archive is needed. Raises ``Refused`` if the point can't be reached, or not with the same results."""
+    """Return the segments to replay. Raises ``Refused`` if the replay cannot reach ``point`` or could give other
+    results.
+    """
     refuse_other_python(facts.terms)
     if point.slot is not None and point.slot < facts.slot:
-        raise Refused(f"the backup stands at slot {facts.slot:,}, behind slot {point.slot:,}: take an older one.")
+        raise Refused(
+            f"the backup is at slot {facts.slot:,}, after the requested slot {point.slot:,}; use an older one."
+        )
     if point.time_ms is not None and point.time_ms < facts.log_time_ms:
-        raise Refused("the backup was made after that moment: take an older one.")
+        raise Refused("the backup was taken after the requested time; use an older one.")
     chain = chain_from(point.archive, facts.cluster_id, facts.slot)
     _check_same_log(chain, facts, point.archive)
     last = chain[-1].facts
@@ -168,8 +169,11 @@ def _segments(point: Point, facts: BackupFacts) -> list[Segment]:
 
 
 def _check_same_log(chain: Sequence[Segment], facts: BackupFacts, archive: Path) -> None:
-    """Two clusters of the same name have the same id. Stamps never fall along a log (P11), so the newest one that the
-    archive has up to the backup's slot is the backup's log time. Raises ``Refused`` if it is another one."""
+    """Raise ``Refused`` if the archive and the backup are from different clusters with the same name and id.
+
+    Timestamps never decrease along a log (P11). So the archive's newest timestamp up to the backup's slot must equal
+    the backup's log time.
+    """
     newest_ms = 0
     for segment in chain:
         if segment.facts.last_slot <= facts.slot:
@@ -179,16 +183,16 @@ def _check_same_log(chain: Sequence[Segment], facts: BackupFacts, archive: Path)
             newest_ms = max(newest_ms, *stamps)
     if newest_ms and newest_ms != facts.log_time_ms:
         raise Refused(
-            f"the archive {archive} has another log at slot {facts.slot:,} than this backup: that of another cluster "
-            "with the same name, begun anew before or after. Name the archive that was written with the backup."
+            f"the archive {archive} differs from the backup at slot {facts.slot:,}: it is from another cluster with "
+            "the same name. Use the archive of the cluster that was backed up."
         )
 
 
 def session_options(terms: dict[str, str]) -> SessionOptions:
-    """Those that the log was run under, as they are told between nodes."""
-    told = {name.removeprefix(_SESSIONS): int(value) for name, value in terms.items() if name.startswith(_SESSIONS)}
+    """Return the ``[sessions]`` settings recorded in a backup's compatibility parameters."""
+    recorded = {name.removeprefix(_SESSIONS): int(value) for name, value in terms.items() if name.startswith(_SESSIONS)}
     known = {field.name for field in attrs.fields(SessionOptions)}
-    return SessionOptions(**{name: value for name, value in told.items() if name in known})
+    return SessionOptions(**{name: value for name, value in recorded.items() if name in known})
 
 
 def check_backup(
@@ -197,19 +201,19 @@ def check_backup(
     make_machine: Callable[[], Any] | None = None,
     progress: Progress = lambda _done, _all: None,
 ) -> tuple[BackupFacts, list[str]]:
-    """Load the backup ``path`` into a state store; returns what it is, and what the state machine finds wrong with it.
+    """Restore a backup into a temporary state store, and return its header and the state machine's invariant
+    violations.
 
-    Parameters
-    ----------
-    make_machine: makes the state machine whose ``violations`` are asked for; None: none are.
-    progress: told how many bytes are read, and of how many.
+    Args:
+        path: The backup file.
+        make_machine: Creates the state machine whose ``violations`` method checks the state. None skips that check.
+        progress: Called with the bytes read and the total.
 
-    Raises
-    ------
-    Refused: it is no backup of this release; or there is no room for it where temporary files are (TMPDIR).
-    Damaged: it is damaged; the message names the place.
-    StorageError: that disk fails.
-    OSError: it can't be read.
+    Raises:
+        Refused: This release cannot read the file as a backup, or the temporary directory (TMPDIR) is full.
+        Damaged: The backup is corrupt. The message says where.
+        StorageError: The disk of the temporary directory failed.
+        OSError: The backup cannot be read.
     """
     with BackupFile(path) as backup, tempfile.TemporaryDirectory(prefix="replog-verify-") as folder:
         store = LmdbStateStore.open(Path(folder) / "state")
@@ -217,7 +221,10 @@ def check_backup(
             load_into(store, backup, Path(folder), progress)
             meta, facts = read_meta(store), backup.facts
             if (meta.applied_through, meta.digest.hex()) != (facts.slot, facts.digest):
-                raise Damaged(f"{path} holds the state at slot {meta.applied_through}, not the one that it says.")
+                raise Damaged(
+                    f"backup {path} does not match its header: expected slot {facts.slot} with digest {facts.digest}, "
+                    f"found slot {meta.applied_through} with digest {meta.digest.hex()}. Use another backup."
+                )
             if make_machine is None:
                 return facts, []
             return facts, Applier(make_machine(), store, session_options(facts.terms)).violations()

@@ -1,4 +1,4 @@
-"""Backups in a folder: how they are called, and which of them are kept."""
+"""Name the backup files in a directory, and decide which of them a retention policy keeps."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ _PERIODS: Final[dict[str, Callable[[datetime], object]]] = {
 
 @attrs.frozen(order=True)
 class StoredBackup:
-    """One backup in a folder. The newest of a cluster is the one whose state goes furthest: the machine that made one
-    may have had another date.
+    """One backup file. Backups sort by their state's position, because the clock of the machine that took one may be
+    wrong.
 
-    Parameters
-    ----------
-    log_time_ms, slot: where its state stands, or when it was made if that can't be read. A cluster that was begun anew
-        under the same name counts slots from 1 again, so they don't tell it alone.
-    made: by its name.
-    cluster_id: in hex; empty: its first page is damaged, or it has not the length that this page says.
-    is_named: somebody has given it a name, and may want it for another reason than its age.
+    Attributes:
+        log_time_ms: The state's log time, or the creation time if the header is unreadable. It sorts before ``slot``
+            because a recreated cluster counts slots from 1 again.
+        slot: The state's last slot.
+        made: The creation time in the file name.
+        cluster_id: The cluster's id in hex. Empty if the header is corrupt or the file has the wrong length.
+        is_named: Whether the operator chose the file name. Such a backup is never pruned.
     """
 
     log_time_ms: int
@@ -50,10 +50,11 @@ class StoredBackup:
 
 
 def checked(target: Path) -> Path:
-    """Where a backup may come to: a file that is an older one, or is called like one; else a folder, made if absent.
+    """Validate a backup destination: an existing backup, a path ending in ``.backup``, or a directory, created if
+    absent.
 
-    So nothing takes the place of the backup of the day before in a folder that somebody forgot to make. Raises
-    ``Refused`` and ``OSError``.
+    A missing directory is never taken for a file name, which would make each daily backup overwrite the last. Raises
+    ``Refused`` or ``OSError``.
     """
     if target.suffix != _SUFFIX and not target.exists():
         target.mkdir(parents=True, exist_ok=True)
@@ -61,24 +62,25 @@ def checked(target: Path) -> Path:
 
 
 def partial_of(target: Path) -> Path:
-    """What a backup that is to come to ``target``, a file or a folder, is called while it is written."""
+    """Return the temporary path of a backup while it is being written to ``target``, a file or a directory."""
     return target / f"new{_SUFFIX}.partial" if target.is_dir() else target.with_name(f"{target.name}.partial")
 
 
 def place_of(target: Path, made_at_ms: int, slot: int) -> Path:
-    """Where it is when it is whole. In a folder it is called like ``20261218T181500Z-slot-1234567.backup``: names in
-    their order are backups in theirs."""
+    """Return the final path of a backup. In a directory, names like ``20261218T181500Z-slot-1234567.backup`` sort by
+    age.
+    """
     if not target.is_dir():
         return target
     return target / f"{datetime.fromtimestamp(made_at_ms / 1000, UTC).strftime(_TIME)}-slot-{slot}{_SUFFIX}"
 
 
 def shelved(folder: Path) -> list[StoredBackup]:
-    """The backups in ``folder``, the newest first; other files are nobody's business. Raises ``OSError``."""
-    return sorted((_shelved(path) for path in folder.iterdir() if path.suffix == _SUFFIX), reverse=True)
+    """Return the backups in ``folder``, newest first, ignoring other files. Raises ``OSError``."""
+    return sorted((_read_backup(path) for path in folder.iterdir() if path.suffix == _SUFFIX), reverse=True)
 
 
-def _shelved(path: Path) -> StoredBackup:
+def _read_backup(path: Path) -> StoredBackup:
     made, facts = _made(path.name), _facts_of(path)
     is_named = made is None
     made = made or datetime.fromtimestamp(facts.made_at_ms // 1000 if facts else 0, UTC)
@@ -88,16 +90,16 @@ def _shelved(path: Path) -> StoredBackup:
 
 
 def _made(name: str) -> datetime | None:
-    """When, if it is called like a backup."""
+    """Return the creation time in a generated backup name, or None for any other name."""
     match = _NAME.fullmatch(name)
     try:
         return match and datetime.strptime(match[1], _TIME).replace(tzinfo=UTC)
-    except ValueError:  # there is no such day
+    except ValueError:  # not a valid date
         return None
 
 
 def _facts_of(path: Path) -> BackupFacts | None:
-    """None: it is damaged, or no backup."""
+    """Return a backup's header, or None if the file is corrupt or not a backup."""
     try:
         with BackupFile(path) as backup:
             return backup.facts if backup.is_complete else None
@@ -106,33 +108,34 @@ def _facts_of(path: Path) -> BackupFacts | None:
 
 
 def parse_keep(text: str) -> dict[str, int]:
-    """Read ``7d4w12m``: of so many days, weeks and months the newest backup each; ``h`` and ``y`` as well.
+    """Parse a retention policy. ``7d4w12m`` keeps the newest backup of each of 7 days, 4 weeks and 12 months.
 
-    Raises ``ConfigError`` if it is none, or would keep nothing.
+    The units ``h`` and ``y`` work too. Raises ``ConfigError`` if the text is malformed or would keep nothing.
     """
     parts = re.findall(r"([0-9]{1,6})([hdwmy])", text)
     keep = {unit: int(count) for count, unit in parts}
     if "".join(count + unit for count, unit in parts) != text or len(keep) < len(parts) or not any(keep.values()):
         raise ConfigError(
-            f"{text!r:.100} does not say what to keep; write it like 7d4w12m: 7 days, 4 weeks, 12 months."
+            f"invalid retention policy {text!r:.100}; write it like 7d4w12m, for 7 days, 4 weeks and 12 months."
         )
     return keep
 
 
 def surplus(backups: Iterable[StoredBackup], keep: dict[str, int]) -> tuple[list[StoredBackup], list[StoredBackup]]:
-    """Those that may go, and those that are damaged: these count for nothing, and stay. So do those with a name.
+    """Return the backups that the policy allows to delete, and the corrupt backups. Raises ``OSError``.
 
-    Of each period that has any the newest one stays, and the newest of all does in any case; of each cluster. What
-    would stay is read as a whole, once, before another one goes for it. Raises ``OSError``.
+    For each cluster, the newest backup of each period and the newest of all are kept. Each kept backup is fully
+    verified before another is deleted. Corrupt backups and those that the operator named are never deleted and do not
+    count.
     """
-    is_whole = cache(_is_whole)
+    is_intact = cache(_is_intact)
     gone: list[StoredBackup] = []
     backups = [backup for backup in backups if not backup.is_named]
     damaged = [backup for backup in backups if not backup.cluster_id]
     for cluster_id in sorted({backup.cluster_id for backup in backups} - {""}):
         own = sorted((backup for backup in backups if backup.cluster_id == cluster_id), reverse=True)
         kept = _kept(own, keep)
-        while bad := {backup for backup in kept if len(kept) < len(own) and not is_whole(backup.path)}:
+        while bad := {backup for backup in kept if len(kept) < len(own) and not is_intact(backup.path)}:
             damaged += sorted(bad)
             own = [backup for backup in own if backup not in bad]
             kept = _kept(own, keep)
@@ -150,7 +153,7 @@ def _kept(ordered: Sequence[StoredBackup], keep: dict[str, int]) -> set[StoredBa
     return kept
 
 
-def _is_whole(path: Path) -> bool:
+def _is_intact(path: Path) -> bool:
     try:
         with BackupFile(path) as backup:
             backup.check()

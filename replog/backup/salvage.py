@@ -1,10 +1,9 @@
-"""Looks at the data directories that are left of a cluster whose quorum is lost, and says what can be had back of it.
+"""Inspect the surviving data directories of a cluster that lost its quorum, and determine which slots are recoverable.
 
-The state of one of them and the logs of all are enough: the state holds what was chosen up to a slot, the logs what
-follows. Whatever a directory lacks, another one may have; where no state leads to the logs, a backup may. It only
-reads; nobody may use the directories meanwhile.
+Recovery needs the state of one directory and the logs of all. The state covers the chosen slots up to some point, and
+the logs supply the rest. A backup takes the state's place if no state connects to the logs.
 
-Never: change a directory that may be all that is left.
+The directories may be the only copy, so this module only reads them. No node may use them meanwhile.
 """
 
 from __future__ import annotations
@@ -34,19 +33,18 @@ from replog.storage.state.interface import MEMBERSHIP_KEY
 from replog.storage.state.read_only import read_genesis, read_members, verify_state
 
 Tell = Callable[[str], None]
-"""Hears in words what is being done."""
+"""A callback that receives progress messages."""
 
 
 @attrs.frozen(kw_only=True)
 class Remnant:
-    """One directory.
+    """One surviving data directory.
 
-    Parameters
-    ----------
-    problem: why its node could not vote, or what is damaged; empty: nothing.
-    state_through: the slot at which its state stands; None: it has none that is whole.
-    genesis: with which batch its cluster began; empty where nothing there says so.
-    mark: changes whenever anything is written to the directory's log or state.
+    Attributes:
+        problem: Why its node could not vote, or what is corrupt. Empty if nothing is wrong.
+        state_through: The last slot of its state, or None if it has no intact state.
+        genesis: Identifies the cluster's first batch. Empty if the directory does not record it.
+        mark: A fingerprint that changes with every write to the directory's log or state.
     """
 
     path: Path
@@ -61,15 +59,15 @@ class Remnant:
 
 @attrs.frozen(kw_only=True)
 class Survey:
-    """What is left, together.
+    """The combined findings for all surviving directories.
 
-    Parameters
-    ----------
-    membership: the newest that anybody knows chosen.
-    base: whose state is the newest whole one; None: the log reaches back to its first slot.
-    backup: what it begins with instead, since it has more than that state surely leads to.
-    through: the last slot that can be had back: that of ``judgement``, or one before a chosen slot that is in no log.
-    lost_through: the last such slot, or ``through``: a state that stands there leads to all that follows.
+    Attributes:
+        membership: The newest membership that any directory knows to be chosen.
+        base: The directory with the newest intact state. If None, the replay starts at the first slot.
+        backup: The backup to start from instead of ``base``, if it covers more chosen slots.
+        through: The last recoverable slot: that of ``judgement``, or the one before the first chosen slot that is in no
+            log.
+        lost_through: The last chosen slot that is in no log, or ``through``. A state at this slot connects to the logs.
     """
 
     remnants: tuple[Remnant, ...]
@@ -82,46 +80,47 @@ class Survey:
 
     @property
     def base_through(self) -> Slot:
-        """Where the state stands from which it begins."""
+        """The last slot of the state from which recovery starts."""
         if self.backup is not None:
             return self.backup.facts.slot
         return BEFORE_LOG if self.base is None else self.base.state_through or BEFORE_LOG
 
 
 def survey(paths: Sequence[Path], tell: Tell, backup: BackupFile | None = None) -> Survey:
-    """Look at what is left of a cluster.
+    """Inspect the surviving directories of a cluster.
 
-    Parameters
-    ----------
-    paths: data directories whose nodes are stopped, or copies of them; learners' and removed nodes' help as well.
-    tell: told which one is being read.
-    backup: of this cluster; used if it has more than what is left surely leads to.
+    Args:
+        paths: Data directories of stopped nodes, or copies of them. Those of learners and removed nodes help too.
+        tell: Called with a progress message for each directory.
+        backup: A backup of the cluster. It is used if it covers more chosen slots than the directories do.
 
-    Raises
-    ------
-    Refused: they are of different clusters, if only of one name, or one is in use, or is no data directory; or they are
-        a quorum, and have all that was chosen.
-    StorageError: none of the logs can be read.
+    Raises:
+        Refused: The directories are from different clusters, even of the same name; one is in use or is not a data
+            directory; or they form a quorum that has every chosen slot.
+        StorageError: No log is readable.
     """
-    remnants = tuple(_look(path, tell) for path in paths)
+    remnants = tuple(_inspect(path, tell) for path in paths)
     clusters = {remnant.identity.cluster for remnant in remnants}
     if len(clusters) > 1:
-        raise Refused(f"these directories are of {len(clusters)} clusters: {', '.join(map(bytes.hex, clusters))}.")
+        raise Refused(
+            f"these directories are from {len(clusters)} clusters ({', '.join(map(bytes.hex, clusters))}); give those "
+            "of one cluster."
+        )
     if len({remnant.identity.node for remnant in remnants}) < len(remnants):
-        raise Refused("two of these directories are one node's: leave out the older copy.")
+        raise Refused("two of these directories belong to the same node; leave out the older copy.")
     with _Logs(remnants) as logs:
         logs.check_agreement()
         found = logs.reached(_judged(remnants))
         saved_through = BEFORE_LOG if backup is None else backup.facts.slot
         if found.through >= max(found.judgement.chosen_through, saved_through):
-            _refuse_quorum(found)  # else their votes are of no use: nobody has what leads to them
+            _refuse_quorum(found)  # a quorum that misses chosen slots cannot continue
         if saved_through > min(found.judgement.chosen_through, found.through):
             found = logs.reached(_judged(remnants, backup))
     return found
 
 
 def _judged(remnants: tuple[Remnant, ...], backup: BackupFile | None = None) -> Survey:
-    """Of directories that are of one log, and a backup that has more than they lead to."""
+    """Combine directories of one cluster, and optionally a backup that is ahead of them, into a ``Survey``."""
     membership = max((remnant.membership for remnant in remnants), key=lambda one: one.version)
     saved_through = BEFORE_LOG
     if backup is not None:
@@ -142,16 +141,16 @@ def _judged(remnants: tuple[Remnant, ...], backup: BackupFile | None = None) -> 
 
 
 def _refuse_quorum(found: Survey) -> None:
-    """Raises ``Refused`` if they are one."""
+    """Raise ``Refused`` if the surviving nodes form a quorum and so need no recovery."""
     remains = [remnant.remains for remnant in found.remnants]
     if has_quorum(found.judgement.memberships, remains):
         raise Refused(
             f"{', '.join(node_name(one.node) for one in remains)} are a quorum of {len(found.membership.voters)} "
-            "voters: nothing is lost. Start these nodes; they go on by themselves."
+            "voters: nothing is lost. Start these nodes; they need no recovery."
         )
 
 
-def _look(path: Path, tell: Tell) -> Remnant:
+def _inspect(path: Path, tell: Tell) -> Remnant:
     tell(f"reading {path}")
     refuse_unformatted(path)
     if holder := holder_of(path):
@@ -167,7 +166,7 @@ def _look(path: Path, tell: Tell) -> Remnant:
         records = [record for _, record in log.slots(chosen_through + 1, last + 1)]
         accepted = tuple(record for record in records if isinstance(record, AcceptedSlot))
         compacted_through = log.position().compacted_through
-        told = repr((log.position(), len(log.journal.groups), chosen_through, accepted))
+        log_mark = repr((log.position(), len(log.journal.groups), chosen_through, accepted))
         genesis = log.genesis() or read_genesis(path / STATE_FOLDER) or noted_genesis(path)
     state_through, installed_through, state_mark, problem = _state(path)
     problems += filter(None, [distrust, problem])
@@ -186,7 +185,7 @@ def _look(path: Path, tell: Tell) -> Remnant:
         state_through=state_through,
         problem="; ".join(problems),
         genesis=genesis,
-        mark=hashlib.sha256((told + state_mark).encode()).hexdigest(),
+        mark=hashlib.sha256((log_mark + state_mark).encode()).hexdigest(),
     )
 
 
@@ -205,8 +204,11 @@ def _membership(log: PinnedLog, identity: Identity) -> Membership:
 
 
 def _state(path: Path) -> tuple[Slot | None, Slot, str, str]:
-    """Where it stands if it is whole, and did when it came from another node; what tells it from a later one, and what
-    is wrong with it."""
+    """Verify a directory's state.
+
+    Returns:
+        Its last slot (None unless it is intact), the slot of its last snapshot install, a fingerprint, and any problem.
+    """
     try:
         report, damaged = verify_state(path / STATE_FOLDER)
     except StorageError as error:
@@ -214,14 +216,14 @@ def _state(path: Path) -> tuple[Slot | None, Slot, str, str]:
     mark = repr((report.applied_through, report.page_count, report.free_bytes))
     installed_through = report.installed_through
     if report.is_bare:
-        return None, installed_through, mark, "it is a witness's, which keeps no state"
+        return None, installed_through, mark, "the node is a witness, which keeps no state"
     if damaged:
         return None, installed_through, mark, damaged[0]
     return report.applied_through, installed_through, mark, ""
 
 
 class _Logs:
-    """The logs of a survey, open as long as the block lasts."""
+    """A context manager that keeps the logs of all surviving directories open for reading."""
 
     def __init__(self, remnants: Sequence[Remnant]) -> None:
         self._remnants = remnants
@@ -237,19 +239,21 @@ class _Logs:
         self._stack.close()
 
     def check_agreement(self) -> None:
-        """A cluster that was begun anew under the same name has the same id, and another log. Raises ``Refused``."""
+        """Raise ``Refused`` if the logs are from different clusters. A recreated cluster has the same id but another
+        log.
+        """
         begun = {remnant.genesis: remnant.path for remnant in self._remnants if remnant.genesis}
         _refuse_two(begun.values(), "did not begin with the same command")
         for last in {log.chosen_through for log in self._logs}:
             for slot in range(last, max(0, last - STAMPS_SLOTS), -1):
                 known = self._chosen_at(slot, last)
-                _refuse_two(known.values(), f"differ in slot {slot:,}, which each knows chosen")
+                _refuse_two(known.values(), f"have different committed values in slot {slot:,}")
                 if any(map(stamp_of, known)):
-                    break  # what fills a gap is the same in every log
+                    break  # no-ops are equal in every log, so stop only at a timestamp
         self._check_log_time()
 
     def _chosen_at(self, slot: int, last: Slot) -> dict[bytes, Path]:
-        """What those who know ``last`` chosen have there."""
+        """Return the distinct values of ``slot`` in the logs that know ``last`` to be chosen, each with a path."""
         return {
             record.value: remnant.path
             for remnant, log in zip(self._remnants, self._logs, strict=True)
@@ -259,14 +263,14 @@ class _Logs:
         }
 
     def _check_log_time(self) -> None:
-        """It never falls along a log (P11). That is asked only where nothing says that both began with one command."""
+        """Check that log time never decreases along the logs (P11). This is skipped for logs with the same genesis."""
         ends = [(one, log.chosen_through, *_log_time(log)) for one, log in zip(self._remnants, self._logs, strict=True)]
         for (short, _, short_ms, _), (long, _, long_ms, is_sure) in combinations(sorted(ends, key=itemgetter(1)), 2):
             if is_sure and long_ms < short_ms and not (long.genesis and long.genesis == short.genesis):
-                _refuse_two([short.path, long.path], "have fewer slots of a later time and more of an earlier one")
+                _refuse_two([short.path, long.path], "disagree on log time: the shorter log has the later timestamp")
 
     def reached(self, found: Survey) -> Survey:
-        """How far the logs lead on from the state, and behind which slot they have all."""
+        """Return ``found`` with ``through`` and ``lost_through`` set from the slots that the logs really contain."""
         through = found.base_through
         for slot, _ in self.values(found):
             through = slot
@@ -276,7 +280,7 @@ class _Logs:
         return attrs.evolve(found, through=through, lost_through=lost_through)
 
     def values(self, found: Survey) -> Iterator[tuple[Slot, bytes]]:
-        """What follows on the state, as far as it can be had back."""
+        """Yield the slots after the initial state, up to the first one that is lost."""
         for slot in range(found.base_through + 1, found.judgement.chosen_through + 1):
             value = self._chosen(Slot(slot))
             if value is None:
@@ -286,7 +290,7 @@ class _Logs:
             yield Slot(slot), NO_OP if record is None else record.value
 
     def _chosen(self, slot: Slot) -> bytes | None:
-        """By a log that knows it chosen itself (P6)."""
+        """Return the value of ``slot`` from a log that knows it to be chosen (P6), or None."""
         for log in self._logs:
             if slot <= log.chosen_through:
                 for _, record in log.slots(slot, slot + 1):
@@ -296,10 +300,11 @@ class _Logs:
 
 
 def _log_time(log: PinnedLog) -> tuple[int, bool]:
-    """The newest stamp at the end of a log, and whether none before it can be newer.
+    """Return the newest timestamp near the end of a log, and whether it is certain that no earlier slot has a newer
+    one.
 
-    Values without one may stand there in any number, a barrier for each change of leader, and stamps that an older
-    ballot left; a slot that is gone or damaged may have had the newest.
+    The end of a log may hold any number of values without a timestamp, such as one barrier per leader change, and
+    timestamps from older ballots. A compacted or corrupt slot may have held the newest timestamp.
     """
     stamps: list[int] = []
     below = log.chosen_through + 1
@@ -314,16 +319,15 @@ def _log_time(log: PinnedLog) -> tuple[int, bool]:
 
 
 def values_left(found: Survey) -> Iterator[tuple[Slot, bytes]]:
-    """The slots that follow on the state of ``found.base``, up to ``found.through``. Raises ``StorageError``."""
+    """Yield the slots after the state of ``found.base``, up to ``found.through``. Raises ``StorageError``."""
     with _Logs(found.remnants) as logs:
         yield from logs.values(found)
 
 
 def _refuse_two(paths: Collection[Path], how: str) -> None:
-    """Raises ``Refused`` if there is more than one."""
+    """Raise ``Refused`` if ``paths`` holds more than one directory. ``how`` describes their disagreement."""
     if len(paths) > 1:
         raise Refused(
-            f"{' and '.join(map(str, paths))} {how}. They are of two clusters with the same name, one begun anew, or "
-            "one of them was set back to an older copy and forgot what it had acknowledged: leave out the one that is "
-            "not to count."
+            f"{' and '.join(map(str, paths))} {how}. Either they are from two clusters with the same name, or one was "
+            "rolled back to an older copy and lost acknowledged commands. Leave out the wrong directory."
         )

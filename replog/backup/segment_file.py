@@ -1,16 +1,16 @@
-"""An archive of the log: runs of chosen slots, each in a file that names the one before it.
+"""The file format of the log archive: hash-chained segments, each with a run of chosen slots.
 
 ```
-file      page (``storage.files.header``), contents: [slot, value] of each slot in msgpack, one after the other, through zlib
-name      00000000000000000001-00000000000000001234.segment: its first and last slot, so names stand in their order
-chain     ``previous`` is the sha256 of the page of the segment before; a page has the sha256 of its contents
+file      a header page (``storage.files.header``), then [slot, value] of each slot in msgpack, compressed with zlib
+name      00000000000000000001-00000000000000001234.segment: the first and last slot, so names sort in log order
+chain     ``previous`` is the sha256 of the previous segment's header; a header has the sha256 of its contents
 ```
 
-So the pages alone show whether anything is missing or was exchanged, and the chain is looked at whenever something is
-added to it: whoever needs it, on the worst of days, must not be the first to find a gap.
+The headers alone show whether a segment is missing or was replaced. The archiver checks the chain whenever it adds a
+segment, so that a gap is found before a restore needs the archive.
 
-zlib and not zstd, which Python has since 3.14 only: a log under full load brings some MB a second, and level 1 packs a
-hundred (docs/STORAGE.md has the figures).
+The format uses zlib because Python has zstd only from 3.14 on. A log under full load grows by a few MB/s, and zlib
+level 1 compresses about 100 MB/s.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a segment is.
+    """The header of a segment.
 
-    Parameters
-    ----------
-    cluster_id: in hex.
-    previous: sha256 of the page of the segment before; empty: a chain begins here.
-    time_ms: the newest stamp in it, 0 if there is none.
-    sha256: of what follows the page.
-    digest_slot, digest: a slot of this segment, and the digest (hex) of the replicas' state behind it; 0, "": unknown.
+    Attributes:
+        cluster_id: The cluster's id in hex.
+        previous: The sha256 of the previous segment's header. Empty if this segment starts a chain.
+        time_ms: The newest timestamp in the segment, or 0 if it has none.
+        sha256: The hash of the bytes after the header.
+        digest_slot: A slot in this segment for which the replicas' state digest is known, or 0.
+        digest: That digest in hex, or "".
     """
 
     cluster_id: str
@@ -69,7 +69,7 @@ class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 @attrs.frozen
 class Segment:
-    """A segment that is there; ``link`` is what the next one names it by."""
+    """A stored segment. ``link`` is the hash of its header, which the next segment records as ``previous``."""
 
     path: Path
     facts: SegmentFacts
@@ -77,15 +77,12 @@ class Segment:
 
 
 class SegmentWriter:
-    """One segment, while its slots come.
+    """Writes one segment, slot by slot. Its methods raise ``OSError``.
 
-    Parameters
-    ----------
-    folder: of the archive.
-    cluster_id: in hex.
-    previous: the segment before it; None: a chain begins.
-
-    Raises ``OSError``.
+    Args:
+        folder: The archive directory.
+        cluster_id: The cluster's id in hex.
+        previous: The preceding segment, or None to start a chain.
     """
 
     def __init__(self, folder: Path, cluster_id: str, previous: Segment | None) -> None:
@@ -103,7 +100,7 @@ class SegmentWriter:
         self.value_bytes = 0
 
     def add(self, slot: Slot, value: bytes) -> None:
-        """The next slot."""
+        """Append the next consecutive slot."""
         assert self._first is None or slot == self._last + 1, (slot, self._last)
         self._first = self._first or slot
         self._last = slot
@@ -117,7 +114,7 @@ class SegmentWriter:
         self._position += len(packed)
 
     def finish(self, digests: Mapping[Slot, str] = MappingProxyType({})) -> Segment:
-        """Durable under its name when this returns. ``digests``: of the state behind some slots, in hex."""
+        """Fsync the segment and give it its final name. ``digests`` maps slots to known state digests in hex."""
         assert self._first is not None, "a segment has a slot"
         known = max((slot for slot in digests if self._first <= slot <= self._last), default=Slot(0))
         self._write(self._packer.flush())
@@ -142,7 +139,7 @@ class SegmentWriter:
 
 
 def look_at_segment(path: Path) -> Segment:
-    """Read the page of a segment. Raises ``Refused`` and ``Damaged``, see ``read_page``, and ``OSError``."""
+    """Read a segment's header. Raises ``OSError``, and ``Refused`` or ``Damaged`` as ``read_page`` does."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         facts, link = read_page(descriptor, path, _KIND, _VERSION, SegmentFacts)
@@ -152,12 +149,11 @@ def look_at_segment(path: Path) -> Segment:
 
 
 def read_segment(segment: Segment) -> Iterator[tuple[Slot, bytes]]:
-    """Its slots and their values.
+    """Yield the slots of a segment with their values.
 
-    Raises
-    ------
-    Damaged: its contents are not as they were written; nothing of it is given.
-    OSError: it can't be read.
+    Raises:
+        Damaged: The contents do not match their checksum. No slot is yielded.
+        OSError: The file cannot be read.
     """
     unpacked = zlib.decompress(_contents(segment))
     decoder = msgspec.msgpack.Decoder(list[tuple[Slot, bytes]])
@@ -166,10 +162,9 @@ def read_segment(segment: Segment) -> Iterator[tuple[Slot, bytes]]:
 
 
 def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
-    """Its newest slots, from the last one on that has a stamp: no other log has the same there. Slots without one, of a
-    change of leader say, look alike in all logs.
+    """Return the last slots of a chain, starting at the last one with a timestamp. Raises as ``read_segment`` does.
 
-    Raises ``Damaged`` and ``OSError``, see ``read_segment``.
+    A timestamped slot identifies the log. Slots without one, such as those of a leader change, are equal in all logs.
     """
     end: dict[Slot, bytes] = {}
     for segment in reversed(chain):
@@ -182,7 +177,7 @@ def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
 
 
 def check_segment(segment: Segment) -> None:
-    """Read all of it. Raises ``Damaged`` and ``OSError``, see ``read_segment``."""
+    """Verify the checksum of a segment's contents. Raises as ``read_segment`` does."""
     _contents(segment)
 
 
@@ -190,19 +185,19 @@ def _contents(segment: Segment) -> bytes:
     packed = segment.path.read_bytes()[PAGE_BYTES:]
     if hashlib.sha256(packed).hexdigest() != segment.facts.sha256:
         raise Damaged(
-            f"{segment.path} is damaged behind its first page: slots {segment.facts.first_slot:,} to "
-            f"{segment.facts.last_slot:,} can't be read from this archive."
+            f"{segment.path} is corrupt: its contents do not match its checksum, so slots "
+            f"{segment.facts.first_slot:,} to {segment.facts.last_slot:,} cannot be read from this archive. Restore "
+            "the file from a copy, or take a new backup."
         )
     return packed
 
 
 def chains(folder: Path) -> list[list[Segment]]:
-    """The chains in an archive's folder, the oldest first; most have one. Reads the pages alone.
+    """Return the chains of segments in an archive, oldest first. Most archives have one. Only headers are read.
 
-    Raises
-    ------
-    Damaged: a page is damaged, or something is missing or was exchanged; the message says between which slots.
-    OSError: it can't be read.
+    Raises:
+        Damaged: A header is corrupt, or a segment is missing or was replaced. The message names the slots.
+        OSError: The archive cannot be read.
     """
     found: list[list[Segment]] = []
     for path in sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name)):
@@ -211,12 +206,13 @@ def chains(folder: Path) -> list[list[Segment]]:
         if not segment.facts.previous:
             found.append([segment])
         elif previous is None:
-            found.append([segment])  # older ones were taken away, which is anybody's right
+            found.append([segment])  # the operator may delete old segments
         elif previous.link != segment.facts.previous:
             raise Damaged(
                 f"the archive {folder} is broken between slots {previous.facts.last_slot:,} and "
-                f"{segment.facts.first_slot:,}: a segment is missing there, or was exchanged. What stands behind can't "
-                "be restored to. Put it back if you have it; else take a new backup, and archive to a new folder."
+                f"{segment.facts.first_slot:,}: a segment is missing or was replaced, so later slots cannot be "
+                "restored. Put the segment back if you have it. Otherwise take a new backup and archive to a new "
+                "directory."
             )
         else:
             found[-1].append(segment)
@@ -224,11 +220,8 @@ def chains(folder: Path) -> list[list[Segment]]:
 
 
 def look_over(folder: Path) -> Iterator[bool]:
-    """Check a whole archive that somebody is writing to, a segment a step; yields True after each.
-
-    Raises ``Damaged`` and ``OSError``, see ``chains`` and ``read_segment``.
-    """
-    with suppress(FileNotFoundError):  # taken away meanwhile: whether that leaves a gap, the next look shows
+    """Verify an archive that may be growing, and yield True after each segment. Raises ``Damaged`` or ``OSError``."""
+    with suppress(FileNotFoundError):  # deleted meanwhile; the next pass finds any gap
         for chain in chains(folder):
             for segment in chain:
                 check_segment(segment)
@@ -236,30 +229,29 @@ def look_over(folder: Path) -> Iterator[bool]:
 
 
 def slots_after(segments: Sequence[Segment], slot: Slot) -> Iterator[tuple[Slot, bytes]]:
-    """What stands in a chain above ``slot``. Raises ``Damaged`` and ``OSError``, see ``read_segment``."""
+    """Yield the slots of a chain after ``slot``. Raises as ``read_segment`` does."""
     for segment in segments:
         if segment.facts.last_slot > slot:
             yield from ((number, value) for number, value in read_segment(segment) if number > slot)
 
 
 def digests_of(segments: Iterable[Segment]) -> dict[Slot, str]:
-    """Of the replicas' state behind some of their slots, in hex."""
+    """Return the state digests that the segments record, in hex, by slot."""
     return {segment.facts.digest_slot: segment.facts.digest for segment in segments if segment.facts.digest}
 
 
 def chain_from(folder: Path, cluster_id: str, slot: Slot) -> list[Segment]:
-    """The chain that goes on above ``slot`` of a cluster.
+    """Return the chain of this cluster that continues after ``slot`` without a gap.
 
-    Raises
-    ------
-    Refused: there is none, or it begins later.
-    Damaged, OSError: see ``chains``.
+    Raises:
+        Refused: No chain does.
+        Damaged, OSError: As for ``chains``.
     """
     for chain in chains(folder):
         first, last = chain[0].facts, chain[-1].facts
         if first.cluster_id == cluster_id and first.first_slot <= slot + 1 and last.last_slot >= slot:
             return chain
     raise Refused(
-        f"the archive {folder} has nothing of cluster {cluster_id} that goes on behind slot {slot:,}: name another "
-        "folder, or a newer backup."
+        f"the archive {folder} has no segments of cluster {cluster_id} that continue from slot {slot:,}; use another "
+        "directory or a newer backup."
     )

@@ -1,4 +1,4 @@
-"""Who belongs to a running cluster: a directory for a newcomer, and changes as people ask for them."""
+"""Add, replace and remove nodes of a running cluster, and prepare the data directory of a new node."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 
 def making() -> type[Authority]:
-    """What makes certificates. Raises ``ConfigError``: the library that it needs is not installed."""
+    """Import and return the certificate authority class. Raises ``ConfigError`` if ``cryptography`` is missing."""
     try:
         from replog.pki.ca import Authority
     except ImportError as error:
         raise ConfigError(
-            f"certificates are made with the library cryptography ({error}); install it: pip install 'replog[tls]'. "
-            "Nodes and clients run without it."
+            f"creating certificates requires the cryptography package ({error}); run: pip install 'replog[tls]'. "
+            "Nodes and clients do not need it."
         ) from None
     return Authority

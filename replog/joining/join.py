@@ -1,14 +1,12 @@
-"""Joining a running cluster: a directory for a newcomer, and its place among the learners.
+"""Join a running cluster: format a data directory for a new node and add that node as a learner.
 
-A name is never used twice, so the cluster says which one is free. The directory is formatted first, then the cluster is
-told whose it is: whoever was killed between the two asks again and goes on with the same directory.
+Node ids are never reused, so the cluster assigns the next free one. The directory is formatted before the cluster
+learns of it. A call that was killed between the two steps can be repeated with the same directory.
 
-A node that can't trust its log joins anew in the same way, with the state that it has: in one change its old name
-leaves and its new one comes (``storage.datadir.rejoin`` has the steps on the disk). Where too few of the other voters keep
-the state, the old name stays a voter until the new one takes its place: nobody answers to it any more, as if its disk
-were lost.
-
-Never: come back under a name that has promised anything.
+A node that cannot trust its log rejoins in the same way and keeps its state. It never returns under an id that has made
+promises. One membership change removes the old id and adds the new one (``storage.datadir.rejoin`` has the steps on
+disk). If too few of the other voters keep a state, the old id remains a voter until the new one replaces it. Until then
+it counts as a node whose disk was lost.
 """
 
 from __future__ import annotations
@@ -34,31 +32,30 @@ from replog.wire.status import NodeStatus
 
 from .membership_changes import check_vacant, seconds_left
 
-TRIES_MAX = 5
-"""So often it is asked for anew because the members changed meanwhile."""
+ATTEMPTS_MAX = 5
+"""The number of attempts when concurrent membership changes interfere."""
 
 
 async def join_directory(
     client: Client, directory: Path, address: str, *, timeout_s: float = 10.0, is_witness: bool = False
 ) -> tuple[Identity, Members]:
-    """Format ``directory`` for a new node of the client's cluster, if it is not, and add the node as a learner.
+    """Format ``directory`` for a new node, unless that was done before, and add the node to the cluster as a learner.
 
-    Parameters
-    ----------
-    directory: made if absent; empty, or formatted by this function before.
-    address: where the others and clients will reach it, ``host:port``.
-    timeout_s: seconds for the whole call.
-    is_witness: it keeps the log and no state: it may vote, and never leads.
+    Args:
+        client: A client of the cluster to join.
+        directory: Created if absent. It must be empty or formatted by an earlier call.
+        address: The ``host:port`` at which peers and clients will reach the node.
+        timeout_s: The timeout for the whole call.
+        is_witness: Add a witness, which keeps the log but no state. A witness may vote and never leads.
 
-    Raises
-    ------
-    Refused: the directory is not empty, or belongs to another cluster or to a voter that is elsewhere, another
-        directory joined in its name, or another member answers at ``address``.
-    ChangeRefused, OutcomeUnknown, Unavailable: as of ``Client.change_members``.
-    StorageError: it can't be written.
+    Raises:
+        Refused: The directory is not empty, belongs to another cluster or to a voter at another address, another
+            directory joined under its id, or another member answers at ``address``.
+        ChangeRefused, OutcomeUnknown, Unavailable: As for ``Client.change_members``.
+        StorageError: The directory cannot be written.
     """
     deadline_s = anyio.current_time() + timeout_s
-    for left in reversed(range(TRIES_MAX)):
+    for left in reversed(range(ATTEMPTS_MAX)):
         members = await client.members(timeout=seconds_left(deadline_s))
         status = await client.status(timeout=seconds_left(deadline_s))
         identity, is_new = _formatted(directory, status, members)
@@ -73,34 +70,34 @@ async def join_directory(
             with formatting(directory):
                 note_genesis(directory, bytes.fromhex(status.genesis))
             return identity, members
-    raise AssertionError(TRIES_MAX)
+    raise AssertionError(ATTEMPTS_MAX)
 
 
 def _is_lost(refused: Refused) -> bool:
-    """Whether others changed the members meanwhile, and nothing else is wrong."""
+    """Return whether the change was refused only because of a concurrent membership change."""
     return isinstance(refused, ChangeRefused) and refused.code in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER)
 
 
 def check_cluster(directory: Path, owner: Identity, status: NodeStatus) -> None:
-    """Raises ``Refused`` if a directory is another cluster's, if only of one with the same name.
+    """Raise ``Refused`` if a directory belongs to another cluster, even one with the same name.
 
-    What that one had chosen would count for more than what this one has, and take its place.
+    If such a node joined, the other cluster's chosen slots could replace this cluster's.
     """
     if owner.cluster.hex() != status.cluster_id:
         raise Refused(
-            f"{directory} belongs to cluster {owner.cluster.hex()}, not {status.cluster_id}; name another one."
+            f"{directory} belongs to cluster {owner.cluster.hex()}, not {status.cluster_id}; use another directory."
         )
     own = Lineage.of(read_genesis_of(directory), owner.membership)
     theirs = Lineage.of(bytes.fromhex(status.genesis), _membership(members_of(status)))
     if refusal := theirs.refusal_of(parse_node(status.node), owner.node, own):
-        raise Refused(f"{directory} must not come in here: {refusal}.")
+        raise Refused(f"{directory} cannot join this cluster: {refusal}.")
 
 
 def _formatted(directory: Path, status: NodeStatus, members: Members) -> tuple[Identity, bool]:
-    """The directory's identity, and whether it was made now: under the next free name, if it had none.
+    """Return the directory's identity, and whether this call formatted it under the next free node id.
 
-    One that has never run gets a new name where another directory was quicker with its own, or has it all along.
-    Raises ``Refused`` if it belongs to another cluster.
+    A directory that has never run is formatted again if another directory has taken its id. Raises ``Refused`` if the
+    directory belongs to another cluster.
     """
     found = read_identity(directory) if (directory / IDENTITY_FILE).is_file() else None
     if found is not None:
@@ -115,7 +112,7 @@ def _formatted(directory: Path, status: NodeStatus, members: Members) -> tuple[I
 
 
 def _membership(members: Members) -> Membership:
-    """What the newcomer begins with: the members as they are, itself not among them."""
+    """Return the initial membership of a joining node: the current members, which do not include that node yet."""
     described = [
         Member(
             parse_node(name),
@@ -142,15 +139,17 @@ async def _added(
     if name in (*members.voters, *members.learners):
         known = members.incarnations.get(name, "")
         if known and known != identity.incarnation.hex():
-            raise Refused(f"{name} joined with another directory ({known[:8]}); format a new one: it gets a new name.")
+            raise Refused(
+                f"{name} joined with another directory ({known[:8]}); join with an empty directory to get a new id."
+            )
         if is_witness != (name in members.witnesses):
-            kept = "no state" if name in members.witnesses else "the state"
-            raise Refused(f"{name} joined as one that keeps {kept}, and stays so; name an empty directory for another.")
+            kind = "a witness" if name in members.witnesses else "a node with a state"
+            raise Refused(f"{name} joined as {kind}, which cannot be changed; use an empty directory for a new node.")
         there = members.addresses.get(name) or address
         if name in members.voters and there != address:
             raise Refused(
-                f"this is the directory of {name}, which votes and is reached at {there}: name an empty one for a new "
-                f"node, or move {name} (replog member set-address {name}={address})."
+                f"this directory belongs to the voter {name} at {there}. Use an empty directory for a new node, or "
+                f"move {name} (replog member set-address {name}={address})."
             )
         return members
     asked = attrs.evolve(members, learners=(*members.learners, name))
@@ -160,10 +159,10 @@ async def _added(
 async def _changed(
     client: Client, identity: Identity, address: str, asked: Members, deadline_s: float, *, is_witness: bool
 ) -> Members:
-    """The members with a newcomer among the learners; ``asked``: voters and learners to be, with the version before.
+    """Add a learner and return the new members. ``asked`` holds the target voters and learners and the current version.
 
-    Where the change is said to be lost the members are looked at: a request that was heard twice, with another change
-    after it, has been done, and whoever forgot the directory's name then could never bring it in.
+    If the change is reported as lost, check the membership anyway. A duplicated request followed by another change is
+    refused although it took effect, and discarding the directory would leave a member that can never start.
     """
     name, incarnation = node_name(identity.node), identity.incarnation.hex()
     try:
@@ -187,15 +186,14 @@ async def _changed(
 
 @attrs.frozen(kw_only=True)
 class Rejoined:
-    """A directory that has become another node's.
+    """The result of ``rejoin_directory``.
 
-    Parameters
-    ----------
-    identity: whose it is.
-    members: those of the cluster since.
-    was: the name under which its node was known before, and never will be again.
-    was_voter: whether that one had a vote; the new one gets it when it has caught up, by another change. If the old
-        name is among the voters still, it leaves by the same one.
+    Attributes:
+        identity: The directory's new node id and its cluster.
+        members: The cluster's members after the change.
+        was: The old node id, which is never used again.
+        was_voter: Whether the old node was a voter. A second change promotes the new node after it has caught up, and
+            removes the old id if that is still a voter.
     """
 
     identity: Identity
@@ -207,63 +205,59 @@ class Rejoined:
 async def rejoin_directory(
     client: Client, directory: Path, address: str = "", *, timeout_s: float = 10.0, is_witness: bool = False
 ) -> Rejoined:
-    """Make a stopped node's directory that of a new one, which keeps the state and none of the promises.
+    """Give a stopped node's directory a new node id. The new node keeps the state and none of the old promises.
 
-    For a node that abstains, whose log is damaged, or whose directory is a copy of one that is lost. Whoever was
-    interrupted runs it again; until then no node starts from the directory.
+    Use this for a node that abstains, whose log is corrupt, or whose directory is a copy of a lost one. After an
+    interruption, call it again; until then no node starts from the directory.
 
-    Parameters
-    ----------
-    client: of the cluster, whose other members go on.
-    address: where the others and clients will reach it, ``host:port``; empty: where they reached the old one.
-    timeout_s: seconds for the whole call.
-    is_witness: the new one keeps the log and no state; so it does anyway where the old one is a witness still.
+    Args:
+        client: A client of the cluster, whose other members keep running.
+        directory: The stopped node's data directory.
+        address: The ``host:port`` at which peers and clients will reach the node. If empty, the old address is kept.
+        timeout_s: The timeout for the whole call.
+        is_witness: Rejoin as a witness, which keeps the log but no state. A current witness always does.
 
-    Raises
-    ------
-    Refused: the directory is unformatted, in use, or another cluster's; its node runs elsewhere; nobody knows its
-        address, or another member answers there.
-    ChangeRefused: definitely not done; the directory is as it was.
-    OutcomeUnknown, Unavailable: as of ``Client.change_members``.
-    StorageError: it can't be read or written.
+    Raises:
+        Refused: The directory is unformatted, in use, or from another cluster; its node runs elsewhere; its address is
+            unknown; or another member answers at that address.
+        ChangeRefused: The change was definitely not applied. The directory is unchanged.
+        OutcomeUnknown, Unavailable: As for ``Client.change_members``.
+        StorageError: The directory cannot be read or written.
     """
     deadline_s = anyio.current_time() + timeout_s
-    with RejoiningDirectory(directory) as place:
-        for left in reversed(range(TRIES_MAX)):
-            members, genesis = await _members_of(client, place, deadline_s)
-            if place.becoming is None or _is_taken(place.identity, members):
-                place.note(parse_node(members.next_node), _membership(members))
+    with RejoiningDirectory(directory) as rejoining:
+        for left in reversed(range(ATTEMPTS_MAX)):
+            members, genesis = await _members_of(client, rejoining, deadline_s)
+            if rejoining.becoming is None or _is_taken(rejoining.identity, members):
+                rejoining.note(parse_node(members.next_node), _membership(members))
             try:
-                members = await _exchanged(client, place, address, members, deadline_s, is_witness=is_witness)
+                members = await _exchanged(client, rejoining, address, members, deadline_s, is_witness=is_witness)
                 break
             except Refused as refused:
-                place.withdraw()
+                rejoining.withdraw()
                 if not _is_lost(refused) or not left:
                     raise
-        becoming = place.becoming
+        becoming = rejoining.becoming
         assert becoming is not None
-        identity = place.become(_membership(members), genesis)
+        identity = rejoining.become(_membership(members), genesis)
     return Rejoined(identity=identity, members=members, was=node_name(becoming.was), was_voter=becoming.was_voter)
 
 
-async def _members_of(client: Client, place: RejoiningDirectory, deadline_s: float) -> tuple[Members, bytes]:
-    """Those of the cluster that the directory belongs to, and with which batch it began, if the client's node knows.
-
-    Raises ``Refused`` if the client speaks to another one.
-    """
+async def _members_of(client: Client, rejoining: RejoiningDirectory, deadline_s: float) -> tuple[Members, bytes]:
+    """Return the cluster's members and genesis. Raises ``Refused`` if the directory belongs to another cluster."""
     members = await client.members(timeout=seconds_left(deadline_s))
     status = await client.status(timeout=seconds_left(deadline_s))
-    check_cluster(place.path, place.owner, status)
-    name = node_name(place.owner.node)
-    if place.becoming is None and (status.node == name or status.links.get(name) == ""):
+    check_cluster(rejoining.path, rejoining.owner, status)
+    name = node_name(rejoining.owner.node)
+    if rejoining.becoming is None and (status.node == name or status.links.get(name) == ""):
         raise Refused(
-            f"{name} runs, so {place.path} is a copy of its directory: stop it first if this one is to take its place."
+            f"{name} is running, so {rejoining.path} is a copy of its directory; stop {name} first to replace it."
         )
     return members, bytes.fromhex(status.genesis)
 
 
 def _is_taken(identity: Identity, members: Members) -> bool:
-    """Whether the name that was noted is another directory's by now, or was removed again."""
+    """Return whether this identity's node id now belongs to another directory or was removed."""
     name = node_name(identity.node)
     if name in (*members.voters, *members.learners):
         return members.incarnations.get(name) != identity.incarnation.hex()
@@ -271,25 +265,31 @@ def _is_taken(identity: Identity, members: Members) -> bool:
 
 
 def _can_leave(voter: str, members: Members) -> bool:
-    """Whether more than half of the other voters keep the state (M10)."""
+    """Return whether more than half of the other voters keep a state (M10)."""
     others = [other for other in members.voters if other != voter]
     return sum(other in members.witnesses for other in others) < len(others) / 2
 
 
 async def _exchanged(
-    client: Client, place: RejoiningDirectory, address: str, members: Members, deadline_s: float, *, is_witness: bool
+    client: Client,
+    rejoining: RejoiningDirectory,
+    address: str,
+    members: Members,
+    deadline_s: float,
+    *,
+    is_witness: bool,
 ) -> Members:
-    """The members with the new name among the learners, and without the old one if the others can do without it."""
-    becoming, identity = place.becoming, place.identity
+    """Add the new id as a learner, remove the old id if M10 allows it, and return the new members."""
+    becoming, identity = rejoining.becoming, rejoining.identity
     assert becoming is not None
     name, was = node_name(identity.node), node_name(becoming.was)
     if name in (*members.voters, *members.learners):
         return members
     if members.incarnations.get(was, "") not in ("", becoming.was_incarnation.hex()):
-        was = ""  # another directory has that name: this one never counted
+        was = ""  # that id belongs to another directory, so do not remove it
     address = address or members.addresses.get(was, "")
     if not address:
-        raise Refused(f"the members know no address of {node_name(becoming.was)}: say where {name} is to be reached.")
+        raise Refused(f"the cluster has no address for {node_name(becoming.was)}; give the address of {name}.")
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(
         members,

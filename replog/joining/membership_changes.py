@@ -1,9 +1,9 @@
-"""Changes of members as people ask for them: look at who belongs, plan from that, and ask.
+"""Membership changes as operators request them: read the members, plan the target, and submit it.
 
-A plan is made anew from what is there, so of two people at once each gets what was asked for, and who asks for what is
-so already has a success: whatever was killed is asked for again.
+Each attempt plans from the current members. So concurrent operators each get what they asked for, and a change that is
+already in force succeeds. An interrupted command can therefore be repeated.
 
-Never: say that a node may be wiped before a quorum of those that are left knows durably that it is gone.
+A removed node is reported as safe to wipe only after a quorum of the remaining voters has durably recorded its removal.
 """
 
 from __future__ import annotations
@@ -21,22 +21,21 @@ from replog.paxos.ballot import parse_node
 from replog.paxos.effects import NoChangeCode as Code
 from replog.wire.status import NodeStatus
 
-LOOKS_MAX = 5
-"""So often a change is asked for anew because the members changed meanwhile."""
-_LOOK_AGAIN_S = 0.05
+ATTEMPTS_MAX = 5
+"""The number of attempts when concurrent membership changes interfere."""
+_POLL_INTERVAL_S = 0.05
 RETIRED_S_MAX = 30.0
-"""Who has not followed a change by then is away."""
+"""How long to wait for the remaining voters to follow a change before reporting them as unavailable."""
 
 
 @attrs.frozen
 class Plan:
-    """What the members are to be.
+    """The target of a membership change.
 
-    Parameters
-    ----------
-    gone: nodes that have no part in it any more.
-    witnesses: newcomers that keep the log and no state.
-    is_news: it says what the log does not say yet, though the node that was asked knows it from its own configuration.
+    Attributes:
+        gone: The nodes that the change removes.
+        witnesses: New nodes that keep the log but no state.
+        is_news: Whether the plan adds addresses to the log that the queried node knows only from its configuration.
     """
 
     voters: tuple[str, ...]
@@ -47,19 +46,19 @@ class Plan:
     is_news: bool = False
 
     def is_so(self, members: Members) -> bool:
-        """Whether there is nothing to be done."""
+        """Return whether ``members`` already satisfies this plan."""
         is_same = {*self.voters} == {*members.voters} and {*self.learners} == {*members.learners}
         is_same &= {*self.witnesses} <= {*members.witnesses}
         return is_same and not self.is_news and self.addresses.items() <= dict(members.addresses).items()
 
 
 Planner = Callable[[Members], Plan]
-"""Makes a plan from the members as they are; raises ``ConfigError`` at what can't be meant."""
+"""A function that plans a change from the current members. It raises ``ConfigError`` for an invalid request."""
 
 
 @attrs.frozen
 class Change:
-    """What was asked for, and who belonged before and after."""
+    """A planned membership change, with the members before and after it."""
 
     before: Members
     after: Members
@@ -67,7 +66,7 @@ class Change:
 
     @property
     def wipeable(self) -> tuple[str, ...]:
-        """Who is gone and has left a machine. Where another member is by now, that may have their directory."""
+        """The removed nodes whose directories may be wiped. It omits a node whose address another member now has."""
         before, taken = self.before.addresses, {*self.after.addresses.values()}
         return tuple(name for name in self.planned.gone if before.get(name) and before[name] not in taken)
 
@@ -80,21 +79,21 @@ def seconds_left(deadline_s: float) -> float:
 async def carry_out(
     client: Client, plan: Planner, *, timeout_s: float, if_version: int | None = None, is_dry_run: bool = False
 ) -> Change:
-    """Ask for a change; where others changed the members meanwhile, plan anew and ask again.
+    """Submit a membership change. After a concurrent change, plan again from the new members.
 
-    Parameters
-    ----------
-    timeout_s: seconds for the whole call.
-    if_version: refuse instead, unless the members have this version.
-    is_dry_run: change nothing, and wait for nothing to pass.
+    Args:
+        client: A client of the cluster.
+        plan: Computes the target from the current members.
+        timeout_s: The timeout for the whole call.
+        if_version: Refuse, instead of planning again, unless the membership has this version.
+        is_dry_run: Only check the change, and do not wait for transient refusals to pass.
 
-    Raises
-    ------
-    ConfigError: the plan can't be made of these members.
-    ChangeRefused, OutcomeUnknown, Unavailable: as of ``Client.change_members``.
+    Raises:
+        ConfigError: The request is invalid for the current members.
+        ChangeRefused, OutcomeUnknown, Unavailable: As for ``Client.change_members``.
     """
     deadline_s = anyio.current_time() + timeout_s
-    for left in reversed(range(LOOKS_MAX)):
+    for left in reversed(range(ATTEMPTS_MAX)):
         before = await client.members(timeout=seconds_left(deadline_s))
         planned = plan(before)
         if planned.is_so(before):
@@ -112,14 +111,14 @@ async def carry_out(
         except ChangeRefused as refused:
             if if_version or not left or refused.code not in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER):
                 raise
-            await anyio.sleep(_LOOK_AGAIN_S)
+            await anyio.sleep(_POLL_INTERVAL_S)
         except OutcomeUnknown:  # planning again could apply the change twice, or undo a later one
             if if_version or (found := await _members_if_done(client, plan, deadline_s)) is None:
                 raise
             return Change(before, found, planned)
         else:
             return Change(before, after, planned)
-    raise AssertionError(LOOKS_MAX)
+    raise AssertionError(ATTEMPTS_MAX)
 
 
 async def _members_if_done(client: Client, plan: Planner, deadline_s: float) -> Members | None:
@@ -132,8 +131,11 @@ async def _members_if_done(client: Client, plan: Planner, deadline_s: float) -> 
 
 
 async def check_vacant(node: str, address: str, members: Members, *, timeout_s: float = math.inf) -> None:
-    """Raise ``Refused`` if another member answers where ``node`` is to be: the log can't see that two names of a host
-    are one. Raise ``Unavailable`` if ``timeout_s`` seconds pass before the check ends.
+    """Check that no other member answers at ``address``. Comparing addresses would miss two names of one host.
+
+    Raises:
+        Refused: Another member answers there.
+        Unavailable: ``timeout_s`` passed before the check ended.
     """
     try:
         with anyio.fail_after(timeout_s):
@@ -145,15 +147,14 @@ async def check_vacant(node: str, address: str, members: Members, *, timeout_s: 
             f"the timeout ended while checking that no other member answers at {address}; allow more time."
         ) from None
     if found != node and found in (*members.voters, *members.learners):
-        raise Refused(f"{found} answers at {address}, so {node} can't be there: give it an address of its own.")
+        raise Refused(f"{found} already answers at {address}; give {node} an address of its own.")
 
 
 async def wait_until_retired(client: Client, change: Change, *, timeout_s: float) -> None:
-    """Until those that are gone may be stopped and wiped (M9).
+    """Wait until the removed nodes may be stopped and wiped (M9).
 
-    Raises
-    ------
-    OutcomeUnknown: the members were changed, and it has not come so far in time.
+    Raises:
+        OutcomeUnknown: The membership changed, but the remaining voters did not follow in time.
     """
     deadline_s = anyio.current_time() + min(timeout_s, RETIRED_S_MAX)
     version = change.after.version
@@ -162,27 +163,27 @@ async def wait_until_retired(client: Client, change: Change, *, timeout_s: float
         status = await _leader_status(client, deadline_s) or status
         if status is not None and status.may_wipe_removed and status.membership_version >= version:
             return
-        await anyio.sleep(min(_LOOK_AGAIN_S, seconds_left(deadline_s)))
+        await anyio.sleep(min(_POLL_INTERVAL_S, seconds_left(deadline_s)))
         if not seconds_left(deadline_s):
             names = " and ".join(change.planned.gone)
             raise OutcomeUnknown.of_request(
-                f"the members have version {version}, and {_missing(status)}. If {names} runs, keep it running "
-                "until replog status says that what was removed may be stopped."
+                f"the membership is at version {version}, but {_missing(status)}. Keep {names} running until "
+                "`replog status` reports that removed nodes may be stopped."
             )
 
 
 def _missing(status: NodeStatus | None) -> str:
-    """What has not followed the change, in words."""
+    """Describe which voters have not followed the change."""
     if status is not None:
         away = [name for name in status.voters if name not in status.witnesses and status.links.get(name)]
         if status.role == "leader" and status.witnesses and away:
-            return f"{' and '.join(away)} has not followed them: bring it back, or replace it, too"
-    return "no quorum of them has followed yet: `replog status` says who is away or behind"
+            return f"{' and '.join(away)} has not followed the change; restart it or replace it too"
+    return "no quorum has followed the change yet; `replog status` shows which nodes are down or behind"
 
 
 async def _leader_status(client: Client, deadline_s: float) -> NodeStatus | None:
     try:
-        await client.members(timeout=seconds_left(deadline_s))  # which takes the client to whoever leads by now
+        await client.members(timeout=seconds_left(deadline_s))  # connects the client to the current leader
         return await client.status(timeout=seconds_left(deadline_s))
     except Unavailable:
         return None
@@ -192,7 +193,7 @@ async def _leader_status(client: Client, deadline_s: float) -> NodeStatus | None
 
 
 def adding(node: str, address: str, *, is_witness: bool = False) -> Planner:
-    """Let a node follow without a vote; ``node``: empty for who is there already, or the next name that is free."""
+    """Plan to add a learner. If ``node`` is empty, use the learner at ``address`` or else the next free node id."""
 
     def plan(members: Members) -> Plan:
         known = [name for name in members.learners if members.addresses.get(name) == address]
@@ -209,7 +210,7 @@ def adding(node: str, address: str, *, is_witness: bool = False) -> Planner:
 
 
 def promoting(*nodes: str) -> Planner:
-    """Let learners vote."""
+    """Plan to promote learners to voters."""
 
     def plan(members: Members) -> Plan:
         for node in nodes:
@@ -220,7 +221,7 @@ def promoting(*nodes: str) -> Planner:
 
 
 def removing(node: str) -> Planner:
-    """Take a node out, for good."""
+    """Plan to remove a node permanently."""
 
     def plan(members: Members) -> Plan:
         check_known(members, node)
@@ -230,19 +231,19 @@ def removing(node: str) -> Planner:
 
 
 def replacing(node: str, by: str) -> Planner:
-    """Let a learner vote in the place of a node, in one step."""
+    """Plan to replace ``node`` with the learner ``by`` in one change."""
 
     def plan(members: Members) -> Plan:
         check_known(members, node)
         _check_member(members, by)
         if node not in (*members.voters, *members.learners) and by not in members.voters:
             raise ConfigError(
-                f"{node} is no member any more, so {by} can't take its place; `replog member promote {by}` lets it "
-                "vote beside the others."
+                f"{by} cannot replace {node}, which was already removed; `replog member promote {by}` adds it to the "
+                "voters."
             )
         if node in (*members.voters, *members.learners) and (by in members.voters or by == node):
             raise ConfigError(
-                f"{by} votes already, so it can't take the place of {node}: name a learner, or take {node} out alone "
+                f"{by} cannot replace {node}, because it is already a voter; name a learner, or only remove {node} "
                 f"(replog member remove {node})."
             )
         voters = (*_without(members.voters, node), by)
@@ -252,7 +253,7 @@ def replacing(node: str, by: str) -> Planner:
 
 
 def moving(addresses: Mapping[str, str]) -> Planner:
-    """Say where members are reached from now on; two that have each other's address get their own in one step."""
+    """Plan to change the addresses of members. Two members can swap addresses in one change."""
 
     def plan(members: Members) -> Plan:
         for node in addresses:
@@ -263,18 +264,17 @@ def moving(addresses: Mapping[str, str]) -> Planner:
     return plan
 
 
-def _check_member(members: Members, node: str) -> None:
+def _check_member(members: Members, node: str, advice: str = " Add a new node with `replog join` first.") -> None:
     if node not in (*members.voters, *members.learners):
         raise ConfigError(
-            f"{node} is no member; the members are {', '.join((*members.voters, *members.learners))}. "
-            "A new node joins first: replog join."
+            f"{node} is not a member; the members are {', '.join((*members.voters, *members.learners))}.{advice}"
         )
 
 
 def check_known(members: Members, node: str) -> None:
-    """Raise ``ConfigError`` for a node that never belonged; one that was removed already is gone."""
+    """Raise ``ConfigError`` if ``node`` was never a member. A node that was already removed passes."""
     if parse_node(node) >= parse_node(members.next_node or node):
-        _check_member(members, node)
+        _check_member(members, node, advice="")
 
 
 def _without(names: Iterable[str], *gone: str) -> tuple[str, ...]:

@@ -1,7 +1,4 @@
-"""A whole cluster as real processes on loopback: for development, demonstrations, benchmarks and tests.
-
-Never: leave a process behind.
-"""
+"""Run a cluster of real processes on loopback, for development, demonstrations, benchmarks and tests."""
 
 from __future__ import annotations
 
@@ -19,8 +16,7 @@ from .subprocesses import start_child as start_child
 
 
 class _Callable(ModuleType):
-    """``replog.local_cluster`` is the function until somebody imports the module by this name; then it is the module,
-    and can be called all the same."""
+    """Makes this module callable, because importing it replaces the function ``replog.local_cluster``."""
 
     def __call__(self, **arguments: Any) -> AbstractAsyncContextManager[LocalCluster]:
         return local_cluster(**arguments)

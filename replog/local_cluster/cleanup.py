@@ -1,7 +1,4 @@
-"""What is done at the end of a local cluster's block: by the process that began it, not by a child that is forked off.
-
-Never: write to the cluster's folder.
-"""
+"""Clean up after a local cluster, only in the process that started it and never in a forked child."""
 
 from __future__ import annotations
 
@@ -21,13 +18,13 @@ from replog.storage.datadir.layout import holder_of
 
 _PREFIX: Final = "replog-temporary-"
 _YOUNG_S: Final = 60.0
-"""So long a folder may be without a lock because its cluster is only beginning."""
+"""An unlocked temporary directory younger than this may belong to a cluster that is still starting."""
 _DELETED_MAX: Final = 10
-"""Of those that others left, for each new one: a program that starts a cluster waits for it."""
+"""How many abandoned directories a new cluster deletes, which bounds the delay of its start."""
 
 
 class CleanupStack(AsyncExitStack):
-    """A child that leaves the block as well, by ``sys.exit`` say, has none."""
+    """An exit stack that runs no callbacks in a forked child, for example one that calls ``sys.exit``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -41,9 +38,11 @@ class CleanupStack(AsyncExitStack):
         return await super().__aexit__(kind, error, traceback)
 
     def temporary_folder(self) -> str:
-        """Deleted at the end of the block, or of the process if that comes first; if that is killed, by a later one."""
+        """Create a directory that is deleted when the block or the process ends. After a kill, a later cluster deletes
+        it.
+        """
         place = _disk_folder()
-        for left in islice(filter(_is_left, Path(place).glob(f"{_PREFIX}*")), _DELETED_MAX):
+        for left in islice(filter(_is_abandoned, Path(place).glob(f"{_PREFIX}*")), _DELETED_MAX):
             shutil.rmtree(left, ignore_errors=True)
         folder = tempfile.mkdtemp(prefix=_PREFIX, dir=place)
         self.callback(weakref.finalize(self, _delete, folder, self._process))
@@ -55,17 +54,17 @@ def _delete(folder: str, process: int) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _is_left(folder: Path) -> bool:
-    """By a process of this user that was killed."""
+def _is_abandoned(folder: Path) -> bool:
+    """Return whether a killed process of this user abandoned this temporary directory."""
     try:
         there = folder.lstat()
         is_own = stat.S_ISDIR(there.st_mode) and there.st_uid == os.geteuid()
         return is_own and time.time() - there.st_mtime > _YOUNG_S and not holder_of(folder)
-    except OSError:  # another process deletes it
+    except OSError:  # another process is deleting it
         return False
 
 
 def _disk_folder() -> str:
-    """Where temporary files are on a disk: ``/tmp`` is memory on many machines, which would make a sync a lie."""
+    """Return a temporary directory on a real disk. ``/tmp`` is in memory on many machines, where fsync does nothing."""
     is_chosen = os.environ.get("TMPDIR") or not os.access("/var/tmp", os.W_OK)
     return tempfile.gettempdir() if is_chosen else "/var/tmp"

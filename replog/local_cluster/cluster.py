@@ -1,9 +1,7 @@
-"""A whole cluster as real processes on loopback: for development, demonstrations, benchmarks and tests.
+"""Start and control a cluster of ``replog serve`` processes on loopback.
 
-The processes are ``replog serve`` on configuration files written here, each in its own data directory. They end with
-the block that started them, however it ends; should this process be killed, the kernel ends them.
-
-Never: leave one behind.
+Each process has its own generated configuration file and data directory. The processes stop when the block that started
+them exits. If this process is killed, the kernel kills them too.
 """
 
 from __future__ import annotations
@@ -51,10 +49,12 @@ from .workdir import (
 REPLICAS_MAX = 9
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
-_ASK_TIMEOUT_S = 0.5
-_ASK_AGAIN_S = 0.02
+_STATUS_TIMEOUT_S = 0.5
+_POLL_INTERVAL_S = 0.02
 _INSIDE = "REPLOG_INSIDE_LOCAL_CLUSTER"
-"""Set for each replica: its state machine's module may be the program that starts the cluster."""
+"""An environment variable set in each replica, because its state machine's module may be the program that starts the
+cluster.
+"""
 
 
 @asynccontextmanager
@@ -67,46 +67,45 @@ async def local_cluster(
     settings: Mapping[str, object] = {},
     tls: bool = False,
 ) -> AsyncIterator[LocalCluster]:
-    """Start replicas and wait until one of them leads; in a trio or an asyncio program.
+    """Start replica processes and wait until one of them is the leader. Works under trio and asyncio.
 
-    Parameters
-    ----------
-    replicas: how many a new cluster begins with; one that is in ``data_dir`` goes on with the members that it has.
-    state_machine: ``module:Class`` that they run. Each imports the module, so a program that has its state machine in
-        its own file begins under ``if __name__ == "__main__":``.
-    data_dir: holds one directory a replica, formatted if absent, and stays; None: a temporary one.
-    base_port: the first replica's; the others follow it, those that join too. None: whatever is free. Once one has
-        joined or left, all that are in ``data_dir`` stay where they are.
-    settings: more of ``replica.toml``, nested as there: ``{"node": {"flush_interval_s": 1.0}}``.
-    tls: let them speak TLS, under an authority of their own; clients show ``LocalCluster.tls``.
+    Args:
+        replicas: The number of nodes in a new cluster. An existing cluster in ``data_dir`` keeps its members.
+        state_machine: The state machine, as ``module:Class``. Each replica imports the module, so a program that
+            defines the class in its own file needs an ``if __name__ == "__main__":`` guard.
+        data_dir: A directory that holds one data directory per replica and is kept afterwards. Missing ones are
+            formatted. None uses a temporary directory.
+        base_port: The first replica's port. The others, including those that join, use the following ports. None picks
+            free ports. After a membership change, the nodes in ``data_dir`` keep their addresses.
+        settings: More settings, nested as in ``replica.toml``: ``{"node": {"flush_interval_s": 1.0}}``.
+        tls: Use mutual TLS with a generated certificate authority. Clients must pass ``LocalCluster.tls``.
 
-    Raises
-    ------
-    TypeError, ValueError: an argument can't be meant; the message names it.
-    ConfigError: ``data_dir`` is somebody else's, has the data of another state machine, or is no name that a
-        configuration file can hold; a port is taken; or certificates are wanted, and the library that makes them is not
-        installed.
-    Refused: another cluster runs in ``data_dir``.
-    Unavailable: they did not come up in time, or one of them ended; the message ends with what it said.
-    RuntimeError: this is a replica of such a cluster, which would start the next one, and so on.
+    Raises:
+        TypeError, ValueError: An argument is invalid. The message names it.
+        ConfigError: ``data_dir`` belongs to another user, holds another state machine's data, or is not valid UTF-8; a
+            port is in use; or ``tls`` is set and ``cryptography`` is not installed.
+        Refused: Another cluster is running in ``data_dir``.
+        Unavailable: The replicas did not start in time, or one exited. The message ends with their last log lines.
+        RuntimeError: The caller is itself a replica of a local cluster, so clusters would start recursively.
     """
     if _INSIDE in os.environ:
         raise RuntimeError('importing the state machine starts a cluster: put that under `if __name__ == "__main__":`')
     _check(replicas, state_machine, base_port, settings)
-    async with CleanupStack() as duties:
+    async with CleanupStack() as cleanup:
         if data_dir is None:
-            data_dir = duties.temporary_folder()
+            data_dir = cleanup.temporary_folder()
         data_dir = path_of(data_dir, "data_dir")
         data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         check_folder(data_dir, replicas)
-        duties.callback(DirectoryLock(data_dir).release)  # first: nothing of a cluster that runs here is written over
+        # lock first, so that no file of a running cluster is overwritten
+        cleanup.callback(DirectoryLock(data_dir).release)
         check_machine(data_dir, state_machine)
         members = members_in(data_dir, replicas, base_port)
         is_kept = is_changed(data_dir)
         folder = data_dir.resolve()
         certificates = Certificates(folder, settings) if tls else None
         cluster = LocalCluster(folder, members, state_machine, settings, base_port, certificates)
-        duties.callback(cluster._end_all)
+        cleanup.callback(cluster._end_all)
         for address in cluster.endpoints:
             cluster._ports.enter_context(hold_address(address, is_kept=is_kept))
         cluster._format()
@@ -117,12 +116,13 @@ async def local_cluster(
 
 
 class LocalCluster:
-    """Replica processes of one cluster. Made by ``local_cluster``; nodes are called ``n1``, ``n2``, ...
+    """The replica processes that ``local_cluster`` started. The nodes are called ``n1``, ``n2`` and so on.
 
-    Parameters
-    ----------
-    name: in each method, the node that is meant; ``ValueError`` if there is none of that name.
-    timeout_s: how long a method waits; then it raises ``Unavailable`` with what the nodes logged last.
+    The methods share these arguments.
+
+    Args:
+        name: A node's name. An unknown name raises ``ValueError``.
+        timeout_s: How long the method waits before it raises ``Unavailable`` with the nodes' last log lines.
     """
 
     def __init__(
@@ -144,66 +144,64 @@ class LocalCluster:
         self._is_over = False
         self._certificates = certificates
         self.tls: TlsOptions = self._certificates.clients if self._certificates else TlsOptions()
-        """What clients have to show: ``connect(cluster.endpoints, tls=cluster.tls)``."""
+        """The TLS options that clients need: ``connect(cluster.endpoints, tls=cluster.tls)``."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Every node's name, whether it runs or not."""
+        """The names of all nodes, running or not."""
         return tuple(node_name(node) for node in self._members)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """``host:port`` of every node, in the order of the names."""
+        """The ``host:port`` of every node, in the order of ``nodes``."""
         return tuple(self._members.values())
 
     @property
     def variables(self) -> dict[str, str]:
-        """For the environment of a process whose commands and clients are to find this cluster."""
+        """The environment variables that point the commands and clients of another process at this cluster."""
         folder = str(Path(self.tls.certificate).parent) if self.tls.certificate else ""
         return {"REPLOG_ENDPOINTS": ",".join(self.endpoints), "REPLOG_TLS": folder}
 
     @property
     def pids(self) -> Mapping[str, int]:
-        """Process id of each running node."""
+        """The process id of each running node."""
         return {name: process.pid for name, process in self._processes.items() if process.poll() is None}
 
     def endpoint(self, name: str) -> str:
-        """``host:port`` of one node."""
+        """Return a node's ``host:port``."""
         return self._members[parse_node(self._known(name))]
 
     def data_dir(self, name: str) -> Path:
-        """Its data directory."""
+        """Return the path of a node's data directory."""
         return self.folder / self._known(name)
 
     def log_path(self, name: str) -> Path:
-        """Where its log lines go."""
+        """Return the path of the file that receives a node's log lines."""
         return self.folder / f"{self._known(name)}.log"
 
     def exit_code(self, name: str) -> int | None:
-        """Of its last process; None while that runs."""
+        """Return the exit code of a node's latest process, or None while it runs."""
         return self._processes[self._known(name)].poll()
 
     def _known(self, name: str) -> str:
         if name not in self.nodes:
-            raise ValueError(f"name = {name!r:.100}: there is no such node; there are {', '.join(self.nodes)}")
+            raise ValueError(f"name = {name!r:.100}: there is no such node; the nodes are {', '.join(self.nodes)}")
         return name
 
-    # --- who belongs ---
+    # --- membership ---
 
     async def join(
         self, *, is_learner: bool = False, is_witness: bool = False, timeout_s: float = START_TIMEOUT_S
     ) -> str:
-        """Start one more node, in a directory of its own, and let it vote when it has caught up. Returns its name.
+        """Start a new node, promote it to voter after it has caught up, and return its name.
 
-        Parameters
-        ----------
-        is_learner: it follows without a vote; ``Client.change_members`` can give it one.
-        is_witness: it keeps the log and no state.
+        Args:
+            is_learner: Leave the node a learner. ``Client.change_members`` can promote it later.
+            is_witness: Start a witness, which keeps the log but no state.
 
-        Raises
-        ------
-        Unavailable: nobody leads, or the new node does not answer in time.
-        ChangeRefused: it has not caught up in time.
+        Raises:
+            Unavailable: There is no leader, or the new node does not answer in time.
+            ChangeRefused: The node did not catch up in time.
         """
         deadline_s = anyio.current_time() + timeout_s
         async with self.client(name="join") as client:
@@ -222,12 +220,12 @@ class LocalCluster:
         return name
 
     async def remove(self, name: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Take a node out, for good: it leaves the members, then its process ends and its directory is deleted.
+        """Remove a node from the membership permanently, then stop its process and delete its directory.
 
-        Raises
-        ------
-        ChangeRefused: not so; the message says why.
-        Unavailable, OutcomeUnknown: nobody leads those that are left in time; the node is as it was.
+        Raises:
+            ChangeRefused: The leader refused the change. The message says why.
+            Unavailable, OutcomeUnknown: The remaining nodes had no leader in time. The node's process and directory are
+                kept.
         """
         deadline_s = anyio.current_time() + timeout_s
         async with self.client(name="remove") as client:
@@ -236,53 +234,54 @@ class LocalCluster:
         await self.forget(name)
 
     async def forget(self, name: str) -> None:
-        """End the process of a node that belongs no more, and delete its directory, unless another node came back with
-        that; its log lines stay."""
+        """Kill a removed node's process and delete its data directory, unless another node rejoined with that
+        directory.
+
+        The node's log file is kept.
+        """
         if not is_its_own(self.folder, parse_node(name)):
             return
         process = self._processes.pop(name, None)
         self._members.pop(parse_node(name), None)
         if process is not None and process.poll() is None:
-            process.send_signal(signals.SIGKILL)  # it has no part in anything
+            process.send_signal(signals.SIGKILL)  # it is not a member, so it needs no clean stop
             await anyio.to_thread.run_sync(process.wait)
         self._config_path(name).unlink(missing_ok=True)
         await anyio.to_thread.run_sync(partial(shutil.rmtree, self.folder / name, ignore_errors=True))
 
-    # --- who leads ---
+    # --- leadership ---
 
     async def leader(self, *, timeout_s: float = 10.0) -> str:
-        """Name of the node that leads, waiting until one does.
+        """Wait until a node is the leader, and return its name.
 
-        Raises
-        ------
-        Unavailable: none does in time, or none runs.
+        Raises:
+            Unavailable: No node became leader in time, or no node is running.
         """
         deadline_s = anyio.current_time() + timeout_s
         while anyio.current_time() < deadline_s:
             self._check_not_over()
             if not self.pids:
-                raise Unavailable(f"no replica runs, so none leads. {self._last_words()}")
+                raise Unavailable(f"there is no leader, because no replica runs. {self._log_tails()}")
             for name in self.pids:
                 if await self._role(name) == "leader":
                     return name
-            await anyio.sleep(_ASK_AGAIN_S)
-        raise Unavailable(f"no replica leads after {timeout_s:.0f} s. {self._last_words()}")
+            await anyio.sleep(_POLL_INTERVAL_S)
+        raise Unavailable(f"no replica became leader within {timeout_s:.0f} s. {self._log_tails()}")
 
     async def _role(self, name: str) -> str:
-        """As it says itself; empty if it does not answer, or somebody else does at its address."""
+        """Return the role that a node reports, or "" if it does not answer or another process has its address."""
         try:
-            status = await ask_status(self.endpoint(name), timeout=_ASK_TIMEOUT_S, tls=self.tls)
+            status = await ask_status(self.endpoint(name), timeout=_STATUS_TIMEOUT_S, tls=self.tls)
             identity = read_identity(self.data_dir(name))
         except (ReplogError, OSError):
             return ""
         return status.role if identity and identity.incarnation.hex() == status.incarnation else ""
 
     async def wait_until_serving(self, *, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Until every node answers and one of them leads.
+        """Wait until every node answers and one of them is the leader.
 
-        Raises
-        ------
-        Unavailable: one has ended, or they don't come so far in time.
+        Raises:
+            Unavailable: A node exited, or the timeout passed.
         """
         deadline_s = anyio.current_time() + timeout_s
         await self._wait_until_answering(*self.nodes, timeout_s=timeout_s)
@@ -294,44 +293,41 @@ class LocalCluster:
             for name in names:
                 self._check_alive(name)
             if anyio.current_time() > deadline_s:
-                raise Unavailable(f"{silent[0]} does not answer after {timeout_s:.0f} s. {self._last_words()}")
-            await anyio.sleep(_ASK_AGAIN_S)
+                raise Unavailable(f"{silent[0]} does not answer after {timeout_s:.0f} s. {self._log_tails()}")
+            await anyio.sleep(_POLL_INTERVAL_S)
 
     def _check_alive(self, name: str) -> None:
         self._check_not_over()
         code = self._processes[name].poll()
         if code is not None:
-            raise Unavailable(f"{name} ended with exit code {code}. {self._last_words()}")
+            raise Unavailable(f"{name} exited with code {code}. {self._log_tails()}")
 
-    def _last_words(self) -> str:
+    def _log_tails(self) -> str:
         return last_words(self.folder, self.nodes)
 
     def client(self, *, name: str = "", options: ClientOptions | None = None) -> AbstractAsyncContextManager[Client]:
-        """A client of all nodes.
+        """Return an async context manager for a client of this cluster.
 
-        Parameters
-        ----------
-        name, options: as for ``connect``.
+        Args:
+            name, options: As for ``connect``.
         """
         return connect(self.endpoints, name=name, options=options, tls=self.tls)
 
-    # --- life and death ---
+    # --- stopping and starting ---
 
     def kill(self, name: str, signal: signals.Signals = signals.SIGKILL) -> None:
         """Send a signal to a node's process.
 
-        Parameters
-        ----------
-        signal: SIGKILL ends it at once, SIGSTOP makes it hang, SIGCONT lets it go on.
+        Args:
+            signal: SIGKILL kills the process, SIGSTOP pauses it, and SIGCONT resumes it.
         """
         self._processes[self._known(name)].send_signal(signal)
 
     async def wait_ended(self, name: str, *, timeout_s: float = STOP_TIMEOUT_S) -> int:
-        """Until a node's process has ended; returns its exit code.
+        """Wait until a node's process has exited, and return its exit code.
 
-        Raises
-        ------
-        Unavailable: it does not end in time.
+        Raises:
+            Unavailable: The process did not exit in time.
         """
         process = self._processes[self._known(name)]
         with anyio.move_on_after(timeout_s):
@@ -339,25 +335,23 @@ class LocalCluster:
                 await anyio.sleep(0.005)
         code = process.poll()
         if code is None:
-            raise Unavailable(f"{name} still runs {timeout_s:.0f} s after it was told to end")
+            raise Unavailable(f"{name} has not exited after {timeout_s:.0f} s")
         return code
 
     async def stop(self, name: str, *, timeout_s: float = STOP_TIMEOUT_S) -> int:
-        """SIGTERM, and wait; returns the exit code.
+        """Send SIGTERM to a node, wait until it exits, and return its exit code.
 
-        Raises
-        ------
-        Unavailable: it does not end in time.
+        Raises:
+            Unavailable: The process did not exit in time.
         """
         self.kill(name, signals.SIGTERM)
         return await self.wait_ended(name, timeout_s=timeout_s)
 
     async def start(self, name: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Start a node that has ended, on its own directory, and wait until it answers.
+        """Restart a stopped node on its data directory, and wait until it answers.
 
-        Raises
-        ------
-        Unavailable: it ends again, or does not answer in time.
+        Raises:
+            Unavailable: The node exited again, or did not answer in time.
         """
         await self.wait_ended(name)
         self._spawn(name)
@@ -366,7 +360,7 @@ class LocalCluster:
     # --- processes and files ---
 
     def _format(self) -> None:
-        """Format what is not formatted yet, under one cluster id, and write every node's configuration."""
+        """Format the missing data directories under one cluster id, and write every node's configuration file."""
         cluster = cluster_in(self.folder) or os.urandom(CLUSTER_BYTES)
         (self.folder / CLUSTER_ID_FILE).write_text(cluster.hex())
         membership = Membership(version=1, voters=tuple(self._members))
@@ -407,35 +401,31 @@ class LocalCluster:
 
     def _check_not_over(self) -> None:
         if self._is_over:
-            raise Unavailable(
-                "this cluster has ended, with the block of local_cluster that it was in: start another one"
-            )
+            raise Unavailable("this cluster was stopped when its local_cluster block exited; start another one")
 
 
 def _check(replicas: object, state_machine: object, base_port: object, settings: object) -> None:
-    """Before anything is written."""
+    """Validate the arguments of ``local_cluster`` before anything is written."""
     module, _, name = state_machine.partition(":") if isinstance(state_machine, str) else ("", "", "")
     if not module or not name or module == "__main__":
-        raise TypeError(
-            f'state_machine is "module:Class", by which each replica\'s process finds it, not {state_machine!r:.100}'
-        )
+        raise TypeError(f'state_machine must be an importable "module:Class" string, not {state_machine!r:.100}')
     if type(replicas) is not int or not 1 <= replicas <= REPLICAS_MAX:
-        raise ValueError(f"replicas = {replicas!r:.100} is no number of replicas; 3 or 5 is usual")
+        raise ValueError(f"replicas must be an int from 1 to {REPLICAS_MAX}, usually 3 or 5, not {replicas!r:.100}")
     if base_port is not None and (type(base_port) is not int or not 0 < base_port <= PORT_MAX + 1 - replicas):
-        raise ValueError(f"base_port = {base_port!r:.100}: a port from which on there are {replicas}, like 7101")
+        raise ValueError(f"base_port must be the first of {replicas} valid ports, like 7101, not {base_port!r:.100}")
     if not isinstance(settings, Mapping):
-        raise TypeError(f"settings is a mapping, like {{'node': {{...}}}}, not {settings!r:.100}")
+        raise TypeError(f"settings must be a mapping, like {{'node': {{...}}}}, not {settings!r:.100}")
     toml(settings)
 
 
 def _environment() -> dict[str, str]:
-    """This process's, without the variables that would give every replica the same directory or address."""
+    """Return a replica's environment, without the variables that would give all replicas one directory or address."""
     own = {variable for variable, key in environment_variables().items() if "." not in key}
     kept = {name: value for name, value in os.environ.items() if name not in own}
     return {**kept, _INSIDE: "1", "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
 
 def _port_for(name: str, base_port: int | None) -> int:
-    """The one that follows the others', if they stand in a row and it is free."""
+    """Return a joining node's port: the next one after ``base_port`` if it is free, or else any free port."""
     port = base_port + parse_node(name) - 1 if base_port else 0
     return port if port and is_free(port) else free_ports(1)[0]

@@ -1,7 +1,7 @@
-"""Child processes that end with this one, however that went: the kernel sees to it.
+"""Start child processes that the kernel kills when this process exits, however it exits.
 
-It kills them when the *thread* that started them ends. So one thread starts them all, and lives as long as the process:
-one of a ``ThreadPoolExecutor`` would end with the main thread, which others may outlive.
+The kernel kills a child when the *thread* that started it ends. So one daemon thread starts all children. A
+``ThreadPoolExecutor`` thread would not do: it ends with the main thread, which other threads may outlive.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from typing import Any, Final
 _PR_SET_PDEATHSIG: Final = 1
 _libc = ctypes.CDLL(None)
 _Starter = SimpleQueue[Callable[[], None]]
-"""What is put in there, one thread does."""
+"""A queue of functions that the starter thread runs."""
 _starters: dict[int, _Starter] = {}
 
 
 def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """What ``subprocess.Popen`` does and raises, for a process that is not to outlive this one."""
+    """Start a process like ``subprocess.Popen``, but make the kernel kill it when this process exits."""
     started: Future[subprocess.Popen[bytes]] = Future()
 
     def start() -> None:
@@ -36,13 +36,13 @@ def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
     _starter(os.getpid()).put(start)
     try:
         return started.result()
-    except BaseException:  # its own error, or what the handler of a signal raised
+    except BaseException:  # Popen's error, or an exception from a signal handler
         started.add_done_callback(_end_unwanted)
         raise
 
 
 def end_children(processes: Iterable[subprocess.Popen[bytes]], timeout_s: float) -> None:
-    """Politely first, each with so much time; one that is stopped can't hear before it goes on."""
+    """Send SIGTERM and SIGCONT to each process, and kill any that has not exited after ``timeout_s``."""
     running = [process for process in processes if process.poll() is None]
     for process in running:
         process.send_signal(signal.SIGTERM)
@@ -56,8 +56,11 @@ def end_children(processes: Iterable[subprocess.Popen[bytes]], timeout_s: float)
 
 
 def _starter(process: int) -> _Starter:
-    """That of the one thread; a forked child has none of its parent's. Of two that are made at once the one that comes
-    late is never asked: a lock might be held for ever in a forked child."""
+    """Return the queue of this process's starter thread, creating the thread if needed. A forked child gets its own.
+
+    Two racing callers may each create a thread, and one then stays idle. A lock could stay held forever in a forked
+    child.
+    """
     return _starters.get(process) or _starters.setdefault(process, _new_starter())
 
 
@@ -73,11 +76,11 @@ def _start_forever(starter: _Starter) -> None:
 
 
 def _end_with_parent() -> None:
-    """In the child, before it becomes the command."""
+    """Ask the kernel to kill this child when its parent exits. Runs in the child before exec."""
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _end_unwanted(started: Future[subprocess.Popen[bytes]]) -> None:
-    """Whoever asked for it was interrupted, and would never end it."""
+    """Kill a child whose caller was interrupted and so would never stop it."""
     if started.exception() is None:
         started.result().kill()

@@ -1,9 +1,7 @@
-"""The folder of a local cluster: whose directories are in it, and whether it may be written to.
+"""Read a local cluster's directory: which nodes it holds, and whether it is safe to write to.
 
-Whoever starts a cluster again gets the nodes that it had, at the addresses that its log knows, whatever it was begun
-with: one that joined is there, one that was removed is not.
-
-Never: write anything.
+A restarted cluster gets the nodes that it had last, including those that joined and excluding those that were removed,
+at the addresses that its log records.
 """
 
 from __future__ import annotations
@@ -28,26 +26,27 @@ _LOG_LINES_SHOWN = 12
 
 
 def members_in(folder: Path, replicas: int, base_port: int | None) -> dict[NodeId, str]:
-    """The nodes that run from ``folder``, with their addresses; so many founders if none ever did.
+    """Return the nodes in ``folder`` with their addresses, or ``replicas`` new founders if it holds no cluster.
 
-    Whoever joined has a directory and a configuration, and whoever was removed has none. Once the members have changed,
-    the log says where each of them is, so they keep their addresses.
+    A node that joined has a directory and a configuration file; a removed node has neither. After a membership change
+    the log records the addresses, so the nodes keep them.
 
-    Parameters
-    ----------
-    base_port: the first founder's; None: where they were, or whatever is free.
+    Args:
+        folder: The cluster's directory.
+        replicas: The number of founders of a new cluster.
+        base_port: The first founder's port. None keeps the previous ports if they are free, or picks free ones.
     """
     before = _addresses_before(folder)
     if is_changed(folder):
         return before
     founders = _founders(folder) or tuple(NodeId(number) for number in range(1, replicas + 1))
     are_free = all(is_free(split_address(address)[1]) for address in before.values())
-    is_as_founded = before.keys() == set(founders)  # or founding was interrupted, and is finished now
+    is_as_founded = before.keys() == set(founders)  # false if formatting was interrupted; it is finished now
     return before if is_as_founded and base_port is None and are_free else _addresses(founders, base_port)
 
 
 def is_changed(folder: Path) -> bool:
-    """Whether one of the nodes that run from ``folder`` has joined, or one was removed, since they were founded."""
+    """Return whether a node has joined or left the cluster in ``folder`` since it was created."""
     founders, before = _founders(folder), _addresses_before(folder)
     gone = [node for node in founders if node not in before and (folder / f"{node_name(node)}.log").exists()]
     return bool(gone) or not before.keys() <= set(founders)
@@ -59,14 +58,15 @@ def _formatted(folder: Path) -> list[NodeId]:
 
 
 def cluster_in(folder: Path) -> bytes:
-    """The id of the cluster that runs from ``folder``, as its nodes have it; empty if none ever did."""
+    """Return the id of the cluster in ``folder``, or b"" if it holds none."""
     identities = (read_identity(folder / node_name(node)) for node in _formatted(folder))
     return next((identity.cluster for identity in identities if identity), b"")
 
 
 def is_its_own(folder: Path, node: NodeId) -> bool:
-    """Whether the directory that has the name of ``node`` is that one's, or gone: `replog rejoin` gives it to another
-    node, with the state that it has."""
+    """Return whether the directory named after ``node`` is absent or still that node's. ``replog rejoin`` changes its
+    id.
+    """
     directory = folder / node_name(node)
     if not (directory / IDENTITY_FILE).exists():
         return True
@@ -75,7 +75,7 @@ def is_its_own(folder: Path, node: NodeId) -> bool:
 
 
 def _founders(folder: Path) -> tuple[NodeId, ...]:
-    """As a founder's directory says; () if none is left that can say it."""
+    """Return the founders as recorded in a founder's directory, or () if no such directory remains."""
     for node in _formatted(folder):
         identity = read_identity(folder / node_name(node))
         if identity is not None and identity.membership.version == 1 and identity.membership.is_voter(node):
@@ -84,29 +84,29 @@ def _founders(folder: Path) -> tuple[NodeId, ...]:
 
 
 def _addresses_before(folder: Path) -> dict[NodeId, str]:
-    """Where each was when it ran last, by its configuration; without those that never did."""
+    """Return each node's previous address from its configuration file, omitting nodes that have none."""
     members = {node: _settings_before(folder, node).get("members", {}) for node in _formatted(folder)}
     return {node: str(known[node_name(node)]) for node, known in members.items() if known.get(node_name(node))}
 
 
 def machine_in(folder: Path) -> str:
-    """What the nodes that run from ``folder`` run, by their configurations; empty if none ever did."""
+    """Return the state machine named in the nodes' configuration files, or "" if there are none."""
     named = (_settings_before(folder, node).get("state_machine", "") for node in _formatted(folder))
     return str(next(filter(None, named), ""))
 
 
 def check_machine(folder: Path, name: str) -> None:
-    """Another one takes the state and the log for something else, and says nothing. Raises ``ConfigError``."""
+    """Raise ``ConfigError`` if the cluster ran another state machine, whose data ``name`` would silently misread."""
     before = machine_in(folder)
     if before and before != name:
         raise ConfigError(
-            f"the cluster in {folder} runs {before}, and {name} can't go on with its data: choose another folder for "
-            f"it. If it is the same one under another name, give that to state_machine in {folder}/n*.toml."
+            f"the cluster in {folder} runs {before}, so {name} cannot use its data; choose another directory. If you "
+            f"only renamed the class, change state_machine in {folder}/n*.toml."
         )
 
 
 def _settings_before(folder: Path, node: NodeId) -> dict[str, Any]:
-    """With which it ran last; none if it never did."""
+    """Return the settings that a node last ran with, or {} if it never ran."""
     try:
         return tomllib.loads((folder / f"{node_name(node)}.toml").read_text("utf-8"))
     except (OSError, ValueError):
@@ -119,15 +119,16 @@ def _addresses(nodes: Sequence[NodeId], base_port: int | None) -> dict[NodeId, s
 
 
 def hold_address(address: str, *, is_kept: bool = False) -> ExitStack:
-    """See ``ports.held``. Raises ``ConfigError``: better now than in the logs of three processes.
+    """Reserve the port of ``address`` with ``ports.held``, so that a conflict raises ``ConfigError`` before any node
+    starts.
 
-    ``is_kept``: the node has this address whatever the base port.
+    ``is_kept`` means that the node must keep this address whatever the base port is. It only changes the advice.
     """
     port = split_address(address)[1]
     try:
         return held(port)
     except OSError as error:
-        kept = "end the program that uses it: since members have joined or left, all nodes keep their addresses"
+        kept = "stop the program that uses it: after a membership change, all nodes keep their addresses"
         otherwise = kept if is_kept else "choose another base port"
         raise ConfigError(
             f"port {port} can't be used ({error.strerror}): is a cluster running already? "
@@ -136,35 +137,35 @@ def hold_address(address: str, *, is_kept: bool = False) -> ExitStack:
 
 
 def check_folder(folder: Path, replicas: int) -> None:
-    """Nothing is written through a link that somebody else may have put there. Raises ``ConfigError``."""
+    """Raise ``ConfigError`` if ``folder`` is unsafe to write to, for example through another user's symbolic link."""
     try:
         str(folder.resolve()).encode()
     except UnicodeEncodeError:
         raise ConfigError(
-            f"{folder}: a configuration file is UTF-8 and can't hold this name; choose another folder."
+            f"the path {folder} is not valid UTF-8, which configuration files require; choose another directory."
         ) from None
     there = folder.stat()
     if there.st_uid != os.geteuid() or there.st_mode & stat.S_IWOTH:
-        raise ConfigError(f"{folder} is another user's, or others may write there; choose a folder of your own.")
+        raise ConfigError(f"{folder} belongs to another user or is world-writable; choose a directory of your own.")
     nodes = [node_name(NodeId(number)) for number in range(1, replicas + 1)]
     names = [LOCK_FILE, CLUSTER_ID_FILE, *nodes, *(f"{node}{end}" for node in nodes for end in (".toml", ".log"))]
     links = [name for name in names if (folder / name).is_symlink()]
     if links:
-        raise ConfigError(f"{folder / links[0]} is a link, which is not followed; remove it, or choose another folder.")
+        raise ConfigError(f"{folder / links[0]} is a symbolic link; remove it, or choose another directory.")
 
 
 def last_words(folder: Path, names: Iterable[str]) -> str:
-    """The end of every node's log, for whoever has to find out why."""
-    said = []
+    """Return the last log lines of the named nodes, for an error message."""
+    tails = []
     for name in names:
         path = folder / f"{name}.log"
         lines = path.read_text(errors="replace").splitlines()[-_LOG_LINES_SHOWN:] if path.exists() else []
-        said.append("\n".join([f"--- {name} said last:", *lines]) if lines else f"--- {name} said nothing")
-    return "\n".join(said)
+        tails.append("\n".join([f"--- last log lines of {name}:", *lines]) if lines else f"--- {name} logged nothing")
+    return "\n".join(tails)
 
 
 def toml(values: Mapping[str, object]) -> str:
-    """A configuration file. Plain values first, then one table a mapping."""
+    """Format settings as TOML: plain values first, then one table for each mapping."""
     lines = [_toml_line(key, value) for key, value in values.items() if not isinstance(value, Mapping)]
     for key, table in values.items():
         if isinstance(table, Mapping):
@@ -173,17 +174,17 @@ def toml(values: Mapping[str, object]) -> str:
 
 
 def _toml_line(key: object, value: object) -> str:
-    """Raises ``TypeError`` at a value that there is not in TOML."""
+    """Format one ``key = value`` line. Raises ``TypeError`` if TOML cannot represent the value."""
     try:
         if value is None:
-            raise ValueError("there is no null")
+            raise ValueError("TOML has no null")
         return f"{_toml_value(str(key))} = {_toml_value(value)}"
     except (TypeError, ValueError):
-        raise TypeError(f"settings: {key!s:.100} = {value!r:.100} can't stand in a configuration file") from None
+        raise TypeError(f"settings: {key!s:.100} = {value!r:.100} cannot be written to a TOML file") from None
 
 
 def _toml_value(value: object) -> str:
-    """As JSON writes it, but for characters beyond 16 bits, which TOML does not take in halves."""
+    """Format a value as JSON without ASCII escapes, because TOML does not accept surrogate pairs."""
     text = json.dumps(value, ensure_ascii=False, allow_nan=False).replace("\x7f", "\\u007f")
     text.encode()
     return text

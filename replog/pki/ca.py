@@ -1,8 +1,7 @@
-"""A cluster's own certificate authority: makes certificates for its nodes and clients.
+"""A cluster's own certificate authority (CA), which issues certificates for its nodes and clients.
 
-It is the only module that needs the library ``cryptography``, an extra: links do with what Python has.
-
-Never: write a key that others may read; say anything of one.
+Only this module needs the optional ``cryptography`` package; connections use Python's ``ssl``. Private keys are written
+readable by their owner only, and never appear in messages.
 """
 
 from __future__ import annotations
@@ -38,55 +37,56 @@ from .ca_directory import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FIL
 _NODE: Final = re.compile(r"n[1-9][0-9]*")
 _CLUSTER: Final = re.compile(r"replog://([^/]+)/ca")
 _CLOCK_SKEW: Final = timedelta(minutes=5)
-"""A certificate counts from a little before it was made: the clocks of other machines may be behind."""
+"""Certificates are valid from this long before their creation, because other machines' clocks may be behind."""
 
 
 class Authority:
-    """The authority in a folder.
+    """The certificate authority that is stored in a directory.
 
-    Raises
-    ------
-    ConfigError: there is none, or others may read its key.
+    Raises:
+        ConfigError: The directory holds no CA, or other users can read its key.
     """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         try:
-            self._believed = x509.load_pem_x509_certificates((folder / AUTHORITIES_FILE).read_bytes())
+            self._trusted = x509.load_pem_x509_certificates((folder / AUTHORITIES_FILE).read_bytes())
             key = load_pem_private_key((folder / KEY_FILE).read_bytes(), None)
         except (OSError, ValueError, TypeError) as error:
-            reason = error.strerror if isinstance(error, OSError) else "a file in it can't be understood"
-            step = f"`{_command('ca', folder)} --cluster NAME` makes one"
+            reason = error.strerror if isinstance(error, OSError) else "one of its files is malformed"
+            step = f"`{_command('ca', folder)} --cluster NAME` creates one"
             if (folder / AUTHORITIES_FILE).exists():
-                step = f"restore {KEY_FILE} and {AUTHORITIES_FILE} from your copy of the folder"
-            raise ConfigError(f"{folder} holds no authority ({reason}); {step}.") from error
-        own = [certificate for certificate in self._believed if certificate.public_key() == key.public_key()]
+                step = f"restore {KEY_FILE} and {AUTHORITIES_FILE} from your copy of the directory"
+            raise ConfigError(f"{folder} holds no certificate authority ({reason}); {step}.") from error
+        own = [certificate for certificate in self._trusted if certificate.public_key() == key.public_key()]
         if not own or not isinstance(key, EllipticCurvePrivateKey):
-            raise ConfigError(f"{folder / KEY_FILE} is the key of none in {AUTHORITIES_FILE}: restore the folder.")
+            raise ConfigError(
+                f"{folder / KEY_FILE} matches no certificate in {AUTHORITIES_FILE}; restore the directory from a copy."
+            )
         check_key(str(folder / KEY_FILE))
         self._key, self._own = key, own[0]
 
     @classmethod
     def found(cls, folder: Path, cluster: str, *, days: int = AUTHORITY_DAYS) -> Authority:
-        """Make one, in a folder that has none.
+        """Create a certificate authority in an empty or absent directory.
 
-        Parameters
-        ----------
-        cluster: its name, or the 32 hex digits of its id: what its nodes were formatted with.
+        Args:
+            folder: The CA directory.
+            cluster: The cluster's name or its id in 32 hex digits, as given when its nodes were formatted.
+            days: How long the CA certificate is valid.
 
-        Raises
-        ------
-        Refused: there is one, or something else.
+        Raises:
+            Refused: The directory already holds a CA or other files.
         """
         if (folder / KEY_FILE).exists() or holder_folders(folder):
             raise Refused(
-                f"{folder} has had an authority, and what that has signed would be worth nothing: name another folder, "
-                "or let a new one take its place (--replace)."
+                f"{folder} already has a certificate authority or its certificates, and a new CA would invalidate "
+                "them. Use another directory, or rotate the CA with --replace."
             )
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         others = sorted(path.name for path in folder.iterdir() if not path.name.startswith("ca."))
-        if others:  # nobody but its owner could use it any more
-            raise Refused(f"{folder} is not empty (it has {', '.join(others[:3])}); name an empty or absent directory.")
+        if others:  # the chmod below would lock other users out of these files
+            raise Refused(f"{folder} is not empty (it has {', '.join(others[:3])}); use an empty or absent directory.")
         folder.chmod(0o700)
         key = generate_private_key(SECP256R1())
         write_durably(folder / AUTHORITIES_FILE, _pem([_authority_certificate(key, cluster, days)]))
@@ -95,7 +95,7 @@ class Authority:
 
     @property
     def cluster(self) -> str:
-        """Whose authority it is."""
+        """The name or id of the cluster that this CA belongs to."""
         names = self._own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (name,) = names.get_values_for_type(x509.UniformResourceIdentifier)
         match = _CLUSTER.fullmatch(name)
@@ -104,29 +104,28 @@ class Authority:
 
     @property
     def valid_until(self) -> datetime:
-        """Of what it signs nothing is believed later."""
+        """When the CA certificate expires. Every certificate that it signed is rejected after that."""
         return self._own.not_valid_after_utc
 
     def issue(self, kind: Literal["node", "client"], name: str, *, days: int = HOLDER_DAYS) -> Path:
-        """Make a certificate with a new key, in the place of an older one; returns the folder to copy to its holder.
+        """Issue a certificate with a new key, replacing any older one, and return the directory to copy to its holder.
 
-        It ends with the authority at the latest, since nobody believes it any longer.
+        The certificate expires no later than the CA.
 
-        Raises
-        ------
-        ConfigError: ``name`` is none for such a holder, or the authority has ended.
+        Raises:
+            ConfigError: ``name`` is invalid for this kind of holder, or the CA has expired.
         """
         _check_name(kind, name)
         if self.valid_until <= datetime.now(UTC):
             raise ConfigError(
-                f"the authority in {self.folder} has ended on {self.valid_until:%Y-%m-%d}, and nobody believes what it "
-                f"signs; `{_command('ca', self.folder)} --replace` makes a new one."
+                f"the certificate authority in {self.folder} expired on {self.valid_until:%Y-%m-%d}; "
+                f"`{_command('ca', self.folder)} --replace` creates a new one."
             )
         uri = x509.UniformResourceIdentifier(identity_uri(self.cluster, kind, name))
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if kind == "node" else [])]
         key = generate_private_key(SECP256R1())
         certificate = (
-            _begun(key, _named(f"{kind} {name}"), self._own.subject, min(_after(days), self.valid_until))
+            _builder(key, _named(f"{kind} {name}"), self._own.subject, min(_after(days), self.valid_until))
             .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -135,40 +134,41 @@ class Authority:
         )
         folder = self.folder / name
         folder.mkdir(mode=0o700, exist_ok=True)
-        write_durably(folder / AUTHORITIES_FILE, _pem(self._believed))
+        write_durably(folder / AUTHORITIES_FILE, _pem(self._trusted))
         write_durably(folder / FOLDER_FILES["key"], _key_bytes(key))
         write_durably(folder / FOLDER_FILES["certificate"], _pem([certificate]))
         return folder
 
     def begin_replacement(self, *, days: int = AUTHORITY_DAYS) -> None:
-        """A new authority beside the one that there is: both are believed, and the new one signs from here on.
+        """Start a CA rotation: create a new CA that signs from now on. Both CAs are trusted until ``retire``.
 
-        Raises
-        ------
-        Refused: that was begun before and not ended.
+        Raises:
+            Refused: A rotation is already in progress.
         """
-        if len(self._believed) > 1:
-            raise Refused(f"{self.folder} has two authorities; `{_command('ca', self.folder)} --retire` ends that.")
+        if len(self._trusted) > 1:
+            raise Refused(
+                f"a CA rotation is already in progress in {self.folder}; `{_command('ca', self.folder)} --retire` "
+                "finishes it."
+            )
         key = generate_private_key(SECP256R1())
         own = _authority_certificate(key, self.cluster, days)
-        self._believe([own, *self._believed])  # before anything is signed with it
+        self._trust([own, *self._trusted])  # before anything is signed with it
         write_durably(self.folder / KEY_FILE, _key_bytes(key))
         self._key, self._own = key, own
 
     def retire(self) -> None:
-        """Only the authority that signs is believed from here on.
+        """Finish a CA rotation: trust only the new CA from now on.
 
-        Raises
-        ------
-        Refused: somebody has a certificate of the older one.
+        Raises:
+            Refused: A node or client still has a certificate from the old CA.
         """
-        late = [one.folder.name for one in holders(self.folder) if not self._has_signed(one.folder)]
-        if late:
+        outdated = [one.folder.name for one in holders(self.folder) if not self._has_signed(one.folder)]
+        if outdated:
             raise Refused(
-                f"everybody would refuse {', '.join(late)}, whose certificates the old authority has signed: first "
-                f"`{_command('renew', self.folder)}`, and copy their folders."
+                f"the certificates of {', '.join(outdated)} are signed by the old CA and would be rejected. First run "
+                f"`{_command('renew', self.folder)}` and copy their directories."
             )
-        self._believe([self._own])
+        self._trust([self._own])
 
     def _has_signed(self, folder: Path) -> bool:
         certificate = x509.load_pem_x509_certificate((folder / FOLDER_FILES["certificate"]).read_bytes())
@@ -178,22 +178,24 @@ class Authority:
             return False
         return True
 
-    def _believe(self, authorities: Sequence[x509.Certificate]) -> None:
-        self._believed = list(authorities)
+    def _trust(self, authorities: Sequence[x509.Certificate]) -> None:
+        self._trusted = list(authorities)
         for folder in (self.folder, *(one.folder for one in holders(self.folder))):
             write_durably(folder / AUTHORITIES_FILE, _pem(authorities))
 
 
 def _command(name: str, folder: Path) -> str:
-    """To be copied into a shell, whatever the folder is called."""
+    """Return a ``replog cert`` command line for this directory, quoted for a shell."""
     return shlex.join(["replog", "cert", name, str(folder)])
 
 
 def _check_name(kind: str, name: str) -> None:
     if kind == "node" and not (_NODE.fullmatch(name) and len(name) < 12 and int(name[1:]) < NODE_MAX):
-        raise ConfigError(f"{name!r:.100} is no node; nodes are called n1, n2 and so on.")
+        raise ConfigError(f"{name!r:.100} is not a node name; nodes are called n1, n2 and so on.")
     if kind == "client" and (_NODE.fullmatch(name) or name[:1] in ("", ".", "-")):
-        raise ConfigError(f"{name!r:.100} is no name for a client: n1, n2 and so on are nodes; begin with a letter.")
+        raise ConfigError(
+            f"{name!r:.100} is not a valid client name; start with a letter, and avoid node names such as n1."
+        )
     try:
         identity_uri("", "client", name)
     except ValueError as error:
@@ -215,7 +217,7 @@ def _authority_certificate(key: EllipticCurvePrivateKey, cluster: str, days: int
         decipher_only=False,
     )
     return (
-        _begun(key, subject, subject, _after(days))
+        _builder(key, subject, subject, _after(days))
         .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
@@ -227,7 +229,7 @@ def _after(days: int) -> datetime:
     return datetime.now(UTC) + timedelta(days=days)
 
 
-def _begun(
+def _builder(
     key: EllipticCurvePrivateKey, subject: x509.Name, issuer: x509.Name, until: datetime
 ) -> x509.CertificateBuilder:
     return (
@@ -243,7 +245,7 @@ def _begun(
 
 
 def _named(name: str) -> x509.Name:
-    """For people who look at a certificate; nothing here reads it."""
+    """Return an X.509 name with this common name. It is only for display; identities come from the URI."""
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
 
 

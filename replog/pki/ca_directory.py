@@ -1,14 +1,12 @@
-"""Who may prove to belong: the folder of a cluster's certificate authority, as anybody may look at it.
+"""Read-only inspection of the directory of a cluster's certificate authority (CA).
 
 ```
-DIR/              0700; whoever has it can be anybody: keep it off the nodes
-  ca.key          the authority's private key
-  ca.crt          the authorities that are believed: one, or two while one takes the place of the other
-  n1/             copy it to the machine of n1: tls.crt, tls.key, ca.crt
-  shop-1/         the same for a client of that name
+DIR/              mode 0700; anyone who has it can impersonate any node or client, so keep it off the nodes
+  ca.key          the CA's private key
+  ca.crt          the trusted CA certificates: one, or two during a rotation
+  n1/             copy this to the machine of n1: tls.crt, tls.key, ca.crt
+  shop-1/         the same for the client of that name
 ```
-
-Never: write anything.
 """
 
 from __future__ import annotations
@@ -33,48 +31,48 @@ HOLDER_DAYS: Final = 365
 
 @attrs.frozen
 class Holder:
-    """Somebody whom a certificate was made for, and the folder with it."""
+    """The certificate of a node or client, and the directory that holds it."""
 
     folder: Path
     certificate: Certificate
 
 
 def holder_folders(folder: Path) -> list[Path]:
-    """Of all whom an authority has signed; or the one that this is."""
+    """Return the certificate directories in a CA directory, or ``folder`` itself if it holds a certificate."""
     name = FOLDER_FILES["certificate"]
     return [folder] if (folder / name).exists() else [path.parent for path in folder.glob(f"*/{name}")]
 
 
 def holders(folder: Path) -> list[Holder]:
-    """All of an authority's, nodes first; or the one whose folder it is. Raises ``ConfigError``."""
+    """Return the certificates of ``holder_folders``, nodes first. Raises ``ConfigError``."""
     found = [Holder(one, certificate_in(str(one / FOLDER_FILES["certificate"]))) for one in holder_folders(folder)]
     return sorted(found, key=lambda one: (one.certificate.principal.kind != "node", one.certificate.principal.name))
 
 
 def problem_of(folder: Path) -> str:
-    """Empty, or why nobody would let in whoever shows what is in there."""
+    """Test a certificate directory with an in-memory TLS handshake. Return why it would be rejected, or ""."""
     options = TlsOptions.in_folder(folder)
     try:
         credentials = Credentials(options)
     except ConfigError as error:
         return str(error)
-    shown = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    shown.check_hostname, shown.verify_mode = False, ssl.CERT_NONE
-    shown.load_cert_chain(options.certificate, options.key)
-    holder = TlsChannel(shown, is_server=False)
-    judge = TlsChannel(credentials.context(is_server=True), is_server=True)
+    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client_context.check_hostname, client_context.verify_mode = False, ssl.CERT_NONE
+    client_context.load_cert_chain(options.certificate, options.key)
+    holder = TlsChannel(client_context, is_server=False)
+    server = TlsChannel(credentials.context(is_server=True), is_server=True)
     try:
-        while not judge.shake_hands():
-            holder.put(judge.take())
+        while not server.shake_hands():
+            holder.put(server.take())
             holder.shake_hands()
-            judge.put(holder.take())
+            server.put(holder.take())
     except TlsError as error:
         return str(error)
     return ""
 
 
 def authority_problem(folder: Path) -> str:
-    """Empty, or who else can sign: whoever may read an authority's key. A holder's folder has none."""
+    """Return an error text if other users can read the CA key in ``folder``, or ""."""
     try:
         if (folder / KEY_FILE).exists():
             check_key(str(folder / KEY_FILE))
@@ -84,11 +82,11 @@ def authority_problem(folder: Path) -> str:
 
 
 def authorities_until(folder: Path) -> list[datetime]:
-    """Until when each authority is valid that is believed there. Raises ``ConfigError``."""
+    """Return the expiry time of each CA that ``folder`` trusts. Raises ``ConfigError``."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         context.load_verify_locations(folder / AUTHORITIES_FILE)
     except OSError as error:
-        raise ConfigError(f"{folder / AUTHORITIES_FILE} can't be read as certificates: {error.strerror}.") from error
+        raise ConfigError(f"cannot read certificates from {folder / AUTHORITIES_FILE}: {error.strerror}.") from error
     ends = [ssl.cert_time_to_seconds(str(found["notAfter"])) for found in context.get_ca_certs()]
     return [datetime.fromtimestamp(end, UTC) for end in ends]

@@ -1,1 +1,1 @@
-"""What this process has of the system: its limits and descriptors, and what becomes of them in a forked child."""
+"""Process-wide concerns: resource limits, logging and fork safety."""

@@ -1,13 +1,12 @@
-"""What must not be shared with a child that is forked off: locks, ports, links, a running replica.
+"""Fork safety: a forked child closes the locks, listeners and connections that it inherits from a replica.
 
-A child has every open file of its parent. While it lives a lock stays taken and a port stays bound, whoever took them
-is gone or not; and where it closes what it shares with its parent in an orderly way, it says so in the parent's name.
-So the child lets go at once, silently, of all that is owned here.
+A child inherits every open file. While it runs, a lock stays held and a port stays bound, even after the parent exits.
+An orderly shutdown in the child would also speak to peers in the parent's name. So the child immediately and silently
+releases every object that is registered here. The handlers must not take a lock or wait, because the parent's other
+threads do not exist in the child.
 
 The child still shares trio's epoll instance with its parent, and trio has no public way to separate them. The child
 must therefore exec or call ``os._exit`` without returning to the event loop (docs/EMBEDDING.md).
-
-Never: take a lock, or wait: the thread that would let go is not there.
 """
 
 from __future__ import annotations
@@ -21,31 +20,31 @@ CHILD_EXIT: Final = 1
 
 
 class Owned(Protocol):
-    """What belongs to the process that made it."""
+    """An object whose resources belong to the process that created it."""
 
     def on_forked(self) -> None:
-        """In the child: give up what is the parent's, without a word to anybody outside."""
+        """Release the inherited resources in a forked child, without sending anything."""
 
 
 _owned: WeakSet[Owned] = WeakSet()
 
 
 def own(thing: Owned) -> None:
-    """From here on, and as long as it is there, a child that is forked off gives it up."""
+    """Register ``thing``, by weak reference, so that its ``on_forked`` runs in every forked child."""
     _owned.add(thing)
 
 
 def close_descriptor(descriptor: int) -> None:
-    """Of a socket or file that was detached; the parent's stays open."""
+    """Close a detached descriptor in a forked child, ignoring errors. The parent's copy stays open."""
     if descriptor >= 0:
         with suppress(OSError):
             os.close(descriptor)
 
 
 def end_child() -> NoReturn:
-    """This is a child that was forked off in the middle of something, and nobody has ended it: it ends at once."""
+    """Exit a child that a state machine forked and that returned into replog's code."""
     with suppress(OSError):
-        os.write(2, f"a child process ({os.getpid()}) came back out of apply or query: it ends here\n".encode())
+        os.write(2, f"a forked child process ({os.getpid()}) returned from apply or query; exiting it\n".encode())
     os._exit(CHILD_EXIT)
 
 

@@ -1,10 +1,8 @@
-"""The limits of this process: what it has of descriptors, memory and file size, and what it lacks for a moment.
+"""This process's limits on descriptors, memory and file size, and the classification of resource exhaustion.
 
-A lack is not a failure: nothing is wrong with any disk where the process has no descriptor or no memory left, was
-interrupted, or may not read or write a file. Whoever meets one tries again later, or says what to do about it; never to
-remove what is stored.
-
-Never: decide what a node does about it.
+Running out of descriptors or memory, an interrupted call and a missing permission do not mean that a disk failed. The
+caller retries later or tells the operator how to fix the limit. It never advises deleting stored data. This module only
+classifies errors; the node decides what to do.
 """
 
 from __future__ import annotations
@@ -24,78 +22,79 @@ from .cgroup import memory_limit_bytes
 from .host import is_process_dedicated
 
 FILES_RESERVE: Final = 64
-"""Descriptors for stores, jobs on them, name lookups, log and record, beside those that are open when a node starts."""
+"""Descriptors reserved for the stores, their jobs, DNS lookups, logging and recording, beyond those open at startup."""
 ADDRESS_SPACE_MIN: Final = 4 * 2**30
-"""Maps of the stores grow in this; below it a node may end over a full map."""
+"""The address space that the stores' memory maps need to grow. With less, a node may exit because a map is full."""
 COMMAND_MEMORY_BYTES: Final = 2**30
-"""So much a command may take on every node: one that fails for want of memory where there is as much fails everywhere.
-"""
+"""The memory that a command may use. If it runs out although this much is available, it fails on every replica."""
 MEMORY_PROBE_INTERVAL_S: Final = 60.0
 """A running node probes its memory limits at most this often, however many status requests it gets."""
 
 losses: Final[Counter[str]] = Counter()
-"""What this process could not keep or tell, by name; a node's report has it among its counters."""
+"""Counts of things that this process dropped, such as log lines, by name. A node reports them among its counters."""
 LOG_LINES_LOST: Final = "log_lines_lost"
 
-_LACKS: Final = frozenset(
+_EXHAUSTION_ERRNOS: Final = frozenset(
     {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS, errno.EINTR, errno.EAGAIN}
 )
 _REMEDIES: Final = {
     errno.EMFILE: "raise this process's limit of open files (LimitNOFILE, ulimit -n)",
-    errno.ENFILE: "the machine has no descriptors left: look at what runs on it (sysctl fs.file-max)",
+    errno.ENFILE: "the machine is out of file descriptors; check what runs on it (sysctl fs.file-max)",
     errno.ENOMEM: "give the process more memory (LimitAS, MemoryMax, ulimit -v), or the machine",
     errno.EAGAIN: "wait a moment",
-    errno.EINTR: "it was interrupted",
-    errno.EACCES: "let this user read and write it, and enter the folders above it (chown, chmod)",
-    errno.EPERM: "let this user read and write it, and enter the folders above it (chown, chmod)",
-    errno.EROFS: "mount that file system for writing (dmesg says why it is no longer, if it was)",
-    errno.ENOSPC: "make room on that disk",
-    errno.EDQUOT: "make room within the quota of that disk",
-    errno.EIO: "look at the disk (dmesg)",
-    errno.EEXIST: "name another one: something else is there",
-    errno.ENOTDIR: "name a folder; this is none",
-    errno.EISDIR: "name a file; this is a folder",
-    errno.ELOOP: "name another one: this link leads to itself",
-    errno.ENAMETOOLONG: "name it shorter",
-    errno.ENOENT: "check the name; if it is the working directory that is gone, change to one that is there",
+    errno.EINTR: "the call was interrupted",
+    errno.EACCES: "let this user read and write it, and enter its parent directories (chown, chmod)",
+    errno.EPERM: "let this user read and write it, and enter its parent directories (chown, chmod)",
+    errno.EROFS: "mount that file system for writing (if it became read-only, dmesg shows why)",
+    errno.ENOSPC: "free some space on that disk",
+    errno.EDQUOT: "free some space within the quota of that disk",
+    errno.EIO: "check the disk (dmesg)",
+    errno.EEXIST: "use another path; this one already exists",
+    errno.ENOTDIR: "give a directory; this is not one",
+    errno.EISDIR: "give a file; this is a directory",
+    errno.ELOOP: "use another path; this symbolic link is a loop",
+    errno.ENAMETOOLONG: "use a shorter name",
+    errno.ENOENT: "check the path; if the working directory was deleted, change to one that exists",
 }
-"""What to do where the system says no: each may stand in a sentence."""
-_NO_PROCESS: Final = "allow more threads and processes (TasksMax, pids.max, ulimit -u), or end what else uses it"
-_TEXTS: Final = {os.strerror(code): code for code in _LACKS} | {"closed/deleted/dropped": errno.ENOMEM}
-"""LMDB says the system's errors in the system's words, and without their numbers. What it calls closed while we use it,
-it has closed itself, for want of room for a map."""
+"""The advice for each errno, worded to fit inside a sentence."""
+_NO_PROCESS: Final = "allow more threads and processes (TasksMax, pids.max, ulimit -u), or stop other processes"
+_TEXTS: Final = {os.strerror(code): code for code in _EXHAUSTION_ERRNOS} | {"closed/deleted/dropped": errno.ENOMEM}
+"""Maps LMDB's error texts to errnos, which LMDB's exceptions lack.
+
+If LMDB reports an environment as closed while we use it, it closed it after failing to map the file.
+"""
 
 
 def lack_of(error: BaseException | None) -> int:
-    """What this error says is lacking, as the system numbers it; 0 if it is an error of another kind."""
+    """Return the errno of the resource that ``error`` reports as exhausted, or 0 for any other error."""
     match error:
         case OSError():
-            return error.errno if error.errno in _LACKS else 0
+            return error.errno if error.errno in _EXHAUSTION_ERRNOS else 0
         case MemoryError():
             return errno.ENOMEM
         case RuntimeError() if "start new thread" in str(error):
-            return errno.EAGAIN  # as the system has said it
+            return errno.EAGAIN  # the errno of the failed pthread_create
         case Exception() if type(error).__module__.partition(".")[0] == "lmdb":
             return next((code for text, code in _TEXTS.items() if text in str(error)), 0)
     return 0
 
 
 def remedy_of(error: BaseException) -> str:
-    """What to do about an error of the system; empty if there is nothing to say."""
+    """Return advice for an operating system error, or "" if there is none."""
     code = (error.errno or 0) if isinstance(error, OSError) else lack_of(error)
     if code == errno.EAGAIN and isinstance(error, OSError | RuntimeError) and getattr(error, "filename", None) is None:
-        return _NO_PROCESS  # a thread, or a fork: what else is busy is a file's, or said by LMDB
+        return _NO_PROCESS  # an EAGAIN without a file name comes from starting a thread or a process
     return _REMEDIES.get(code, "")
 
 
 def lacking(what: object, error: BaseException) -> Lacking | None:
-    """What to raise where ``what`` could not be done for want of something; None if ``error`` is of another kind.
+    """Return the ``Lacking`` error to raise if ``error`` reports resource exhaustion, or None.
 
-    It may be a node that starts again then, or a command that only looks at a directory.
+    ``what`` describes the failed operation. The advice fits both a node and a command that only reads a directory.
     """
     if not lack_of(error):
         return None
-    return Lacking(f"{what}: {error}. Nothing stored is at fault: {remedy_of(error)}, then start again.")
+    return Lacking(f"{what}: {error}. The stored data is not at fault: {remedy_of(error)}, then start again.")
 
 
 def take_descriptors(wanted: int) -> int:
@@ -110,18 +109,18 @@ def take_descriptors(wanted: int) -> int:
             resource.setrlimit(resource.RLIMIT_NOFILE, (goal, hard))
             soft = goal
         except (OSError, ValueError):
-            pass  # a sandbox that says no; what there is has to do
+            pass  # a sandbox may refuse; keep the current limit
     return wanted if soft == resource.RLIM_INFINITY else soft
 
 
 def descriptors_to_come() -> int:
-    """What the limit of open files can be raised to."""
+    """Return the hard limit of open files."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 2**31 if hard == resource.RLIM_INFINITY else hard
 
 
 def descriptors_open() -> int:
-    """How many this process has open."""
+    """Return the number of descriptors that this process has open."""
     try:
         return len(os.listdir("/proc/self/fd"))
     except OSError:
@@ -148,8 +147,8 @@ def _probe_memory() -> Iterator[str]:
     """Describe each limit that leaves a command less than ``COMMAND_MEMORY_BYTES``."""
     if not has_memory(COMMAND_MEMORY_BYTES):
         yield (
-            f"it can't have the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may take, and ends over one "
-            "that finds too little: lift its limits (LimitAS, LimitDATA, ulimit -v), or give the machine memory or swap"
+            f"it cannot allocate the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may use, and exits if a "
+            "command runs out: raise its limits (LimitAS, LimitDATA, ulimit -v), or add memory or swap"
         )
     limit_bytes = memory_limit_bytes()
     if limit_bytes is not None and limit_bytes <= COMMAND_MEMORY_BYTES:
@@ -181,16 +180,16 @@ def small_limits(stored_bytes: int = 0, *, probe_age_s_max: float = 0.0) -> Iter
         probe_age_s_max: Reuse a memory probe that is younger than this.
     """
     address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
-    wanted = ADDRESS_SPACE_MIN + 2 * stored_bytes  # a state that is received is mapped beside the one that is there
+    wanted = ADDRESS_SPACE_MIN + 2 * stored_bytes  # a received snapshot is mapped beside the current state
     if address_space != resource.RLIM_INFINITY and address_space < wanted:
         yield (
-            f"its limit of address space ({address_space:,} bytes) is below {wanted:,}: its stores are "
-            "mapped into it and grow; lift it (LimitAS, ulimit -v)"
+            f"its limit of address space ({address_space:,} bytes) is below the {wanted:,} that its memory-mapped "
+            "stores need to grow; raise it (LimitAS, ulimit -v)"
         )
     yield from _memory_shortages(probe_age_s_max)
     file_size, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
     if file_size != resource.RLIM_INFINITY:
         yield (
-            f"its files may not grow beyond {file_size:,} bytes, and a log that meets this limit ends the node; lift "
-            "it (LimitFSIZE, ulimit -f), and set [log] bytes_max instead"
+            f"its files may not grow beyond {file_size:,} bytes, and the node exits if its log reaches that size; "
+            "remove the limit (LimitFSIZE, ulimit -f), and set [log] bytes_max instead"
         )

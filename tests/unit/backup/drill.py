@@ -1,6 +1,6 @@
 """The drill: a shop under load is saved, destroyed, and brought back to a moment; then the money is counted.
 
-``python -m tests.unit.backup.drill`` (``make drill``) does it with 6,919 real orders, the tests with a few. Backup, archive
+``python -m tests.unit.backup.drill`` (``make drill``) uses 6,919 real orders, the tests a few. Backup, archive
 and restore are the commands that an operator types.
 """
 

@@ -42,7 +42,7 @@ def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
 
     other = {slot: encode_value(Batch(1_800_000_000_000 + slot, [])) for slot in life.log}
     write_archive(quick_path / "other", other, {})
-    with pytest.raises(Refused, match="has another log at slot 4 than this backup"):
+    with pytest.raises(Refused, match="differs from the backup at slot 4"):
         restored(path, quick_path / "other")
 
 

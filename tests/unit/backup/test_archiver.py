@@ -92,7 +92,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
     assert count == sum(slot <= stood for slot in slots)
     with pytest.raises(Refused, match="ends at slot"):
         restored("later", slot=Slot(10**6))
-    with pytest.raises(Refused, match="take an older one"):
+    with pytest.raises(Refused, match="use an older one"):
         restored("earlier", slot=Slot(2))
     with pytest.raises(Refused, match="the replayed state differs from the replicas' state"):
         restored("other", machine=Generous)
@@ -209,13 +209,13 @@ async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> N
     second = local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path / "second")
     async with second as cluster, cluster.client() as client:
         await said(client, 3)
-        await refused("has not come to slot")
-        await refused("has not come to slot", begins_anew=True)
+        await refused("has not reached slot")
+        await refused("has not reached slot", begins_anew=True)
         await said(client, 40)
-        await refused("has something else at slot")
-        await refused("has something else at slot", begins_anew=True)
+        await refused("has a different value at slot")
+        await refused("has a different value at slot", begins_anew=True)
         assert sorted(folder.glob("*.segment")) == held
-        await refused("has something else at slot", command="true")
+        await refused("has a different value at slot", command="true")
         assert (await client.status()).archived_through == 0, "nothing of this cluster is in an archive"
 
 

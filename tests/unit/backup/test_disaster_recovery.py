@@ -197,5 +197,5 @@ async def test_the_recovered_cluster_lives(quick_path: Path) -> None:
     (left[0] / ORIGIN_FILE).unlink()
     held.open_log().recover()
     held.close()
-    with pytest.raises(Refused, match="was written to since"):
+    with pytest.raises(Refused, match="has changed since"):
         recover(plan, quick_path / "again", make_machine=Ledger, sessions=SessionOptions())

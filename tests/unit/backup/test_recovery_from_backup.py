@@ -72,7 +72,7 @@ def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Pat
 def test_the_archive_of_another_cluster_compares_nothing(quick_path: Path, left: Path) -> None:
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
     (quick_path / "log").mkdir()
-    with pytest.raises(Refused, match="has nothing of cluster"):
+    with pytest.raises(Refused, match="has no segment of cluster"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions(), archive=quick_path / "log")
 
 
@@ -91,7 +91,7 @@ def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) 
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
     assert plan.through == 4
     assert "Slots 5 to 6 were chosen" in plan.says[-2]
-    assert "Slots 7 to 10 are there, and follow on a backup that stands at slot 6 or later" in plan.says[-1]
+    assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]
 
 
 def test_a_state_that_leads_on_needs_no_backup(quick_path: Path) -> None:
@@ -111,14 +111,14 @@ def test_a_quorum_goes_on_whatever_the_backup(quick_path: Path) -> None:
 def test_a_backup_of_another_cluster_is_refused(quick_path: Path, left: Path, later_s: int) -> None:
     """One that was begun anew under the same name has the same id; a state would be made of the commands of both."""
     backup = saved(quick_path / "other.backup", 8, later_s * SECOND_MS)
-    with pytest.raises(Refused, match="is of another cluster"):
+    with pytest.raises(Refused, match="is from another cluster"):
         make_plan([left], backup=backup)
 
 
 def test_a_backup_of_which_nothing_is_known_is_refused(quick_path: Path, left: Path) -> None:
     """A release before noted nothing, and the log begins behind the backup."""
     (left / GENESIS_FILE).unlink()
-    with pytest.raises(Refused, match="name a later backup"):
+    with pytest.raises(Refused, match="use a later backup"):
         make_plan([left], backup=saved(quick_path / "one.backup", 6))
 
 

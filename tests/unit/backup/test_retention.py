@@ -19,7 +19,7 @@ NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 @pytest.fixture
 def is_all_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are names alone, and whatever they stand for is as it was written."""
-    monkeypatch.setattr(retention, "_is_whole", lambda _path: True)
+    monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
 
 
 def every(hours: int, count: int, cluster_id: str = "c") -> list[StoredBackup]:
@@ -95,7 +95,7 @@ def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, mon
         read.append(path)
         return path not in paths[1:4]
 
-    monkeypatch.setattr(retention, "_is_whole", is_whole)
+    monkeypatch.setattr(retention, "_is_intact", is_whole)
     surplus(shelved(tmp_path), parse_keep("2d"))
     assert sorted(read) == sorted(set(read))
 

@@ -58,7 +58,7 @@ def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> N
         with log_of(both[-1]) as log:
             log.write([LogWrite(None, (AcceptedSlot(Slot(11), BALLOT, crc32c(NO_OP), NO_OP),), Slot(11))])
             log.install_floor(Slot(5), FIVE)
-    with pytest.raises(Refused, match="differ in slot 10"):
+    with pytest.raises(Refused, match="different committed values in slot 10"):
         survey(both, lambda _text: None)
 
 
@@ -68,7 +68,7 @@ def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -
     with log_of(long) as log:
         log.install_floor(Slot(20), FIVE)
     short = logged(quick_path / "n2", membership=FIVE, node=NodeId(2), later_ms=3_600 * SECOND_MS)
-    with pytest.raises(Refused, match="of a later time"):
+    with pytest.raises(Refused, match="disagree on log time"):
         survey([long, short], lambda _text: None)
 
 
@@ -169,6 +169,6 @@ def test_votes_alone_are_no_cluster(quick_path: Path, state: int | None, through
         return
     plan = make_plan(both)
     assert (plan.is_complete, plan.through, plan.lost) == (False, through, [])
-    assert f"Slots {through + 1} to 6 were chosen" in plan.says[-2]
+    assert f"Slots {through + 1} to 6 were committed" in plan.says[-2]
     assert "newest backup" in plan.says[-2]
-    assert "Slots 7 to 10 are there, and follow on a backup that stands at slot 6 or later" in plan.says[-1]
+    assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]

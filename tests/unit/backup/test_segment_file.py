@@ -40,7 +40,7 @@ def test_slots_come_back_in_their_order(tmp_path: Path) -> None:
     assert segments[0].facts.time_ms == 14_000
     assert chain_from(tmp_path, CLUSTER_ID, Slot(4)) == segments
     for cluster_id, slot in ((CLUSTER_ID, 3), (CLUSTER_ID, 35), ("cd" * 16, 12)):
-        with pytest.raises(Refused, match="has nothing of cluster"):
+        with pytest.raises(Refused, match="has no segments of cluster"):
             chain_from(tmp_path, cluster_id, Slot(slot))
 
 

@@ -221,7 +221,7 @@ async def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
         async with load(cluster) as the_load:
             await cluster.stop("n2")
             shutil.rmtree(cluster.data_dir("n2"))
-            with pytest.raises(Unavailable, match="ended with exit code 4"):
+            with pytest.raises(Unavailable, match="exited with code 4"):
                 await cluster.start("n2")
             await the_load.goes_on()
         await check(cluster, the_load)

@@ -90,10 +90,10 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
         calls = [
             (["remove", "n3", "--if-version", "7"], 4, "version 1, not 7"),
             (["add", f"n4={cluster.endpoint('n1').replace('127.0.0.1', 'localhost')}"], 4, "n1 answers at localhost"),
-            (["promote", "n4"], 2, "n4 is no member"),
+            (["promote", "n4"], 2, "n4 is not a member"),
             (["promote"], 2, "name a learner to promote"),
-            (["replace", "n1", "n2"], 2, "n2 votes already"),
-            (["remove", "n9"], 2, "n9 is no member"),
+            (["replace", "n1", "n2"], 2, "because it is already a voter"),
+            (["remove", "n9"], 2, "n9 is not a member"),
             (["set-address", "10.0.0.1:7101"], 2, "has no node name"),
             (["add", "n4=nowhere"], 2, "no host:port"),
         ]
@@ -244,7 +244,7 @@ async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog
         done = await operator("join", str(tmp_path / "full"), "--address", "127.0.0.1:1")
         assert (done.code, "not empty" in done.err) == (4, True), done.err
         done = await operator("join", str(cluster.data_dir("n1")), "--address", "127.0.0.1:1")
-        assert (done.code, "the directory of n1, which votes" in done.err) == (4, True), done.err
+        assert (done.code, "belongs to the voter n1" in done.err) == (4, True), done.err
         replog("init", tmp_path / "foreign", "--node", "n1", "--member", "n1=127.0.0.1:1")
         done = await operator("rejoin", str(tmp_path / "foreign"))
         assert (done.code, "belongs to cluster" in done.err) == (4, True), done.err

@@ -189,7 +189,7 @@ def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
     """The state would take the place of records that nobody else may have."""
     described = (Member(N3, is_witness=True),)
     membership = Membership(version=1, voters=(NodeId(1), NodeId(2), N3), described=described)
-    with pytest.raises(Refused, match="is a witness's"):
+    with pytest.raises(Refused, match="belongs to a witness"):
         install_backup(backup, logged(quick_path / "n3", membership=membership))
 
 

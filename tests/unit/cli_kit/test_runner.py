@@ -104,8 +104,8 @@ def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixtu
     ("number", "step"),
     [
         (errno.EEXIST, "name another one"),
-        (errno.ENOTDIR, "name a folder"),
-        (errno.EISDIR, "name a file"),
+        (errno.ENOTDIR, "give a directory"),
+        (errno.EISDIR, "give a file"),
         (errno.EROFS, "mount that file system for writing"),
         (errno.ENOSPC, "make room"),
     ],

@@ -37,7 +37,7 @@ async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) 
         cluster = Ending(tmp_path, {replog.NodeId(1): members["n1"]}, "shop_sm:Shop", {})
         cluster._format()
         cluster._spawn("n1")
-        with pytest.raises(Unavailable, match="n1 ended with exit code 1"):
+        with pytest.raises(Unavailable, match="n1 exited with code 1"):
             await cluster.wait_until_serving()
         with pytest.raises(Unavailable, match="no replica runs"):
             await cluster.leader()
@@ -63,7 +63,7 @@ def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None
             format_directory(tmp_path / node, node=NodeId(version), cluster=bytes(16), membership=membership)
             (tmp_path / f"{node}.toml").write_text(toml({"members": members}))
         cluster = replog.local_cluster(state_machine="shop_sm:Shop", data_dir=tmp_path, base_port=free_ports(1)[0])
-        with pytest.raises(ConfigError, match=f"port {port} can't be used .*; otherwise end the program that uses it"):
+        with pytest.raises(ConfigError, match=f"port {port} can't be used .*; otherwise stop the program that uses it"):
             trio.run(cluster.__aenter__)
 
 

@@ -204,7 +204,7 @@ def test_a_child_that_comes_back_out_of_a_command_ends(place: tuple[str, int]) -
     )
     told = [line for line in done.stdout.splitlines() if line.split()[0] in ("apply", "query", "stale", "left")]
     assert told == ["apply 1", "query 1", "stale 1"] * 2 + ["left"], done.stderr
-    assert done.stderr.count("came back out of apply or query: it ends here") == 6
+    assert done.stderr.count("returned from apply or query; exiting it") == 6
 
 
 def test_a_child_that_stays_in_the_loop_does_not_spin(place: tuple[str, int]) -> None:

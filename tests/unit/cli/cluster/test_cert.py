@@ -46,7 +46,7 @@ def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Repl
     assert replog("cert", "renew", certs, "n1").code == 0
     done = replog("cert", "ca", certs, "--retire")
     assert done.code == 4
-    assert "everybody would refuse n2, ops" in done.err
+    assert "certificates of n2, ops are signed by the old CA" in done.err
     assert replog("cert", "renew", certs).code == 0
     assert replog("cert", "ca", certs, "--retire").code == 0
     assert before not in (certs / "n2/ca.crt").read_bytes()
@@ -126,16 +126,16 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        (("node", "certs", "ops"), "is no node"),
-        (("client", "certs", "n7"), "is no name for a client"),
+        (("node", "certs", "ops"), "is not a node name"),
+        (("client", "certs", "n7"), "is not a valid client name"),
         (("client", "certs", "../x"), "is no name"),
         (("client", "certs"), "give at least one name"),
         (("renew", "certs", "nobody"), "no such certificate"),
         (("ca", "certs"), "give exactly one of --cluster"),
-        (("node", "elsewhere", "n1"), "holds no authority"),
+        (("node", "elsewhere", "n1"), "holds no certificate authority"),
         (("node", "certs", "n1", "--days", "0"), "--days 0"),
-        (("node", "certs", "n99999999999"), "is no node"),
-        (("node", "certs", f"n{'9' * 5000}"), "is no node"),
+        (("node", "certs", "n99999999999"), "is not a node name"),
+        (("node", "certs", f"n{'9' * 5000}"), "is not a node name"),
         (("list", "elsewhere"), "has no certificates"),
         (("check", "elsewhere"), "has no certificates"),
         (("renew", "elsewhere"), "has no certificates"),

@@ -73,7 +73,7 @@ def test_nobody_wipes_what_another_member_has(
 def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
     """It would be one voter more, and a larger quorum; who has taken it already is given the same answer again."""
     members = attrs.evolve(MEMBERS, next_node="n4")
-    with pytest.raises(ConfigError, match="n3 is no member any more, so n2 can't take its place"):
+    with pytest.raises(ConfigError, match="n2 cannot replace n3, which was already removed"):
         replacing("n3", "n2")(members)
     voting = attrs.evolve(members, voters=("n1", "n2"), learners=())
     assert replacing("n3", "n2")(voting).is_so(voting)
@@ -83,7 +83,7 @@ async def test_nobody_is_put_where_another_member_answers() -> None:
     """By whatever name of its host: those who dial the newcomer would find the other one."""
     with fake_cluster(3) as nodes:
         n2, n3 = (node.address.replace("127.0.0.1", "localhost") for node in nodes[1:])
-        with pytest.raises(Refused, match=f"n2 answers at {n2}, so n4 can't be there"):
+        with pytest.raises(Refused, match=f"n2 already answers at {n2}; give n4 an address"):
             await check_vacant("n4", n2, MEMBERS)
         await check_vacant("n2", n2, MEMBERS)
         await check_vacant("n4", n3, MEMBERS)  # it was removed, and is about to end

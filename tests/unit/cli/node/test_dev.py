@@ -144,7 +144,7 @@ def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Pat
     assert second["cluster_id"] == first["cluster_id"]
     assert machine_in(tmp_path / "data") == "tests.unit.node.machines:Ledger"
     refused = replog("dev", *words, "--state-machine", "shop_sm:Shop")
-    assert (refused.code, "runs tests.unit.node.machines:Ledger, and shop_sm:Shop can't go on" in refused.err) == (
+    assert (refused.code, "runs tests.unit.node.machines:Ledger, so shop_sm:Shop cannot use" in refused.err) == (
         2,
         True,
     )
@@ -345,7 +345,7 @@ def test_links_in_a_folder_are_not_followed(replog: Replog, tmp_path: Path, name
     folder.mkdir()
     (folder / name).symlink_to(elsewhere)
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", folder)
-    assert (refused.code, "is a link" in refused.err) == (2, True), refused.err
+    assert (refused.code, "is a symbolic link" in refused.err) == (2, True), refused.err
     assert not elsewhere.exists()
     assert [path.name for path in folder.iterdir()] == [name]
 
@@ -354,7 +354,7 @@ def test_a_folder_that_others_may_write_to_is_refused(replog: Replog, tmp_path: 
     """They could put a link there a moment later."""
     tmp_path.chmod(0o777)
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path)
-    assert (refused.code, "others may write there" in refused.err) == (2, True), refused.err
+    assert (refused.code, "is world-writable" in refused.err) == (2, True), refused.err
     assert list(tmp_path.iterdir()) == []
 
 

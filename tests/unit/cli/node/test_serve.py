@@ -238,7 +238,7 @@ def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.
         run_until_signal(ReplicaConfig(data_dir="x", members={"n1": "127.0.0.1:7101"}), Shop())
     (line,) = lines
     told = (line["event"], line["reason"], line["next"], line["exit_code"])
-    assert told == ("failed", "/somewhere: No space left on device", "make room on that disk.", 2)
+    assert told == ("failed", "/somewhere: No space left on device", "free some space on that disk.", 2)
     assert "exc_info" not in line
 
 

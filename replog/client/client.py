@@ -53,7 +53,7 @@ from .core.retry import Backoff
 from .dialer import Dialer
 from .follow import FollowedLog, Follower
 from .io_loop import IoLoop
-from .members import Members, Wanted, advice_for, lost_to_another, members_of, wanted
+from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
 from .waiters import Loop, ParkedCall, current_loop
 
@@ -102,7 +102,7 @@ class Client:
         """The error that every call raises; None while the client is running."""
         self._failure: BaseException | None = None
         """An unexpected exception from the client's background task, which indicates a bug in replog."""
-        self._traffic: IoLoop
+        self._io_loop: IoLoop
         self._loop: Loop
 
     # --- public methods ---
@@ -134,7 +134,7 @@ class Client:
         try:
             await self._loop.park(call)
         except BaseException:
-            self._traffic.session.forsake(call)
+            self._io_loop.session.forsake(call)
             raise
         if call.error is not None:
             raise call.error
@@ -172,7 +172,7 @@ class Client:
         try:
             await self._loop.park(call)
         except BaseException:
-            self._traffic.session.forsake(call)
+            self._io_loop.session.forsake(call)
             raise
         if call.error is not None:
             call.error.results = tuple(call.results)
@@ -223,9 +223,9 @@ class Client:
             raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r}")
         deadline_s = self._deadline_s(timeout)
         asked = payload_checked(request, "request")
-        size_checked(asked, "a query", self._traffic.session.command_bytes_max)
+        size_checked(asked, "a query", self._io_loop.session.command_bytes_max)
         read = Read(asked, deadline_s, is_stale=consistency == "stale")
-        await self._traffic.read(read)
+        await self._io_loop.read(read)
         if read.error is not None:
             raise read.error
         assert read.answer is not None
@@ -251,7 +251,7 @@ class Client:
         self._check_usable()
         follower = Follower(self._endpoints, self._options, self._dial, first, genesis_checked(genesis))
         self._followers.add(follower)
-        return FollowedLog(follower, self._traffic.cluster)
+        return FollowedLog(follower, self._io_loop.cluster)
 
     async def status(self, *, timeout: float = 2.0) -> NodeStatus:  # noqa: ASYNC109
         """Return the status of the connected node.
@@ -284,7 +284,7 @@ class Client:
         backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
         question: Question | None = None
         while True:
-            question = Question(TransferRequest(self._traffic.reads.take_id(), node), deadline_s, after=question)
+            question = Question(TransferRequest(self._io_loop.reads.take_id(), node), deadline_s, after=question)
             answer = await self._ask(question, TransferAnswer)
             if answer.is_accepted:
                 return
@@ -365,7 +365,7 @@ class Client:
             asked = attrs.evolve(asked, if_version=await self._leader_version(deadline_s))
         question: Question | None = None
         while True:
-            question = Question(asked.request(self._traffic.reads.take_id()), deadline_s, after=question)
+            question = Question(asked.request(self._io_loop.reads.take_id()), deadline_s, after=question)
             answer = await self._ask(question, ChangeMembersAnswer)
             if answer.code in _ACCEPTED:
                 return await self._await_version(asked, answer.version, deadline_s, backoff)
@@ -389,7 +389,7 @@ class Client:
     @property
     def reconnects(self) -> int:
         """The number of connections that were lost or could not be established."""
-        return self._traffic.connection.reconnects
+        return self._io_loop.connection.reconnects
 
     # --- validation and requests ---
 
@@ -409,21 +409,21 @@ class Client:
         self._check_usable()
         now_s = self._loop.now_s()
         timeout_s = self._options.timeout_s if timeout is None else timeout_checked(timeout)
-        command_bytes_max, call_bytes_max = self._traffic.session.command_bytes_max, self._options.call_bytes_max
+        command_bytes_max, call_bytes_max = self._io_loop.session.command_bytes_max, self._options.call_bytes_max
         if together_bytes > command_bytes_max or together_bytes > call_bytes_max:
             sizes_checked(payloads, together_bytes, command_bytes_max, call_bytes_max)
         call = ParkedCall(payloads, now_s + timeout_s)
         call.waiter = None
-        self._traffic.begin(call, now_s)
+        self._io_loop.begin(call, now_s)
         return call
 
     async def _ask(self, question: Question, reply_type: type[_Reply]) -> _Reply:
         self._check_usable()
-        self._traffic.ask(question)
+        self._io_loop.ask(question)
         try:
             await self._loop.park(question)
         finally:
-            self._traffic.reads.forget(question)
+            self._io_loop.reads.forget(question)
         if question.error is not None:
             raise question.error
         if not isinstance(question.answer, reply_type):
@@ -432,7 +432,7 @@ class Client:
 
     async def _report(self, deadline_s: float) -> NodeStatus:
         """Request the connected node's status. Raises ``Unavailable`` on a timeout or an undecodable reply."""
-        answer = await self._ask(Question(StatusRequest(self._traffic.reads.take_id()), deadline_s), Status)
+        answer = await self._ask(Question(StatusRequest(self._io_loop.reads.take_id()), deadline_s), Status)
         try:
             return decode_status(answer.report)
         except FrameError as error:
@@ -442,13 +442,13 @@ class Client:
 
     async def _leader_version(self, deadline_s: float) -> int:
         """Return the leader's membership version, which it reports when it refuses a dry run without voters."""
-        probe = ChangeMembersRequest(self._traffic.reads.take_id(), (), is_dry_run=True)
+        probe = ChangeMembersRequest(self._io_loop.reads.take_id(), (), is_dry_run=True)
         return (await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)).version
 
     async def _read_members(self, deadline_s: float) -> Members:
         return members_of(await self._report(deadline_s))
 
-    async def _await_version(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+    async def _await_version(self, asked: ChangeRequest, version: int, deadline_s: float, backoff: Backoff) -> Members:
         """Wait until ``version`` is chosen, and return the members if they are the requested ones."""
         members = await self._await_members(asked, version, deadline_s, backoff)
         if asked.is_dry_run or asked.is_in(members):
@@ -459,7 +459,7 @@ class Client:
             )
         raise lost_to_another(version)
 
-    async def _await_members(self, asked: Wanted, version: int, deadline_s: float, backoff: Backoff) -> Members:
+    async def _await_members(self, asked: ChangeRequest, version: int, deadline_s: float, backoff: Backoff) -> Members:
         """Wait for members of at least ``version``, and resubmit the change whenever a leader has dropped it.
 
         Every failure is ``OutcomeUnknown``, even a refusal: a later leader may still choose the first proposal.
@@ -485,23 +485,23 @@ class Client:
             raise OutcomeUnknown.of_request(f"{proposed}.{obstacle} {error}") from error
         return members
 
-    async def _resubmit(self, asked: Wanted, deadline_s: float) -> ChangeMembersAnswer:
+    async def _resubmit(self, asked: ChangeRequest, deadline_s: float) -> ChangeMembersAnswer:
         """Submit the change again if the leader's ballot has no proposal for it.
 
         A dry run finds that out: a leader refuses it while a change is open. Dry runs stay out of the audit log.
         """
-        probe = attrs.evolve(asked, is_dry_run=True).request(self._traffic.reads.take_id())
+        probe = attrs.evolve(asked, is_dry_run=True).request(self._io_loop.reads.take_id())
         answer = await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)
         if answer.code:
             return answer
-        return await self._ask(Question(asked.request(self._traffic.reads.take_id()), deadline_s), ChangeMembersAnswer)
+        return await self._ask(Question(asked.request(self._io_loop.reads.take_id()), deadline_s), ChangeMembersAnswer)
 
     # --- lifecycle ---
 
     def _enter(self) -> Loop:
         self._loop = current_loop()
-        self._traffic = IoLoop(self._endpoints, self._options, self._dial, self._loop, self._random)
-        self._traffic.on_replaced = self._on_replaced
+        self._io_loop = IoLoop(self._endpoints, self._options, self._dial, self._loop, self._random)
+        self._io_loop.on_replaced = self._on_replaced
         self._refusal = None
         _running.add(self)
         return self._loop
@@ -511,7 +511,7 @@ class Client:
 
     async def _run(self) -> None:
         try:
-            await self._traffic.run()
+            await self._io_loop.run()
         except Exception as error:
             self._failure = next(leaves(error))
             self._stop(f"this client has failed: {self._failure!r}")
@@ -521,7 +521,7 @@ class Client:
 
     def _stop(self, why: str) -> None:
         self._refusal = Unavailable(why)
-        self._traffic.end_all(why)
+        self._io_loop.end_all(why)
 
     async def _leave(self) -> None:
         """Close the client: reject new calls and fail those that are still waiting."""
@@ -530,7 +530,7 @@ class Client:
         self._refusal = Unavailable("this client is closing and accepts no new requests.")
         for follower in list(self._followers):
             follower.close()
-        await self._traffic.leave()
+        await self._io_loop.leave()
 
 
 async def _pause(backoff: Backoff, deadline_s: float) -> bool:

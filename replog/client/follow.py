@@ -34,7 +34,7 @@ from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 from replog.wire.link_progress import HANGS
 
 from .core.endpoints import Endpoints
-from .core.keepalive import Patience, Silence, Verdict
+from .core.keepalive import AdaptiveTimeout, IdleDetector, Verdict
 from .core.reads import refused
 from .core.retry import Backoff
 from .io_loop import DIAL_ERRORS
@@ -68,7 +68,7 @@ class Follower:
         """The last entry delivered to the caller; None once the nodes have compacted it."""
         self._cluster = b""
         self._backoff = Backoff(options.redial_first_s, options.redial_max_s, random_module.Random())
-        self._patience = Patience(options)
+        self._patience = AdaptiveTimeout(options)
         self._compacted: dict[str, Slot] = {}
         """The compaction point of each node that no longer has the next slot, by address."""
         self._searched_since_s = 0.0
@@ -186,7 +186,7 @@ class Follower:
         """Yield the entries received on one connection, and grant more credit as they are consumed."""
         delivered = self._last_delivered
         _send(link, Follow(Slot(self._next_slot) if delivered is None else delivered.slot, CREDIT_SLOTS))
-        silence = Silence(self._options, self._patience)
+        silence = IdleDetector(self._options, self._patience)
         silence.on_heard(link.bytes_received, anyio.current_time())
         while True:
             for _, payload in await self._receive(link, address, silence):
@@ -222,7 +222,7 @@ class Follower:
             )
         self.genesis = reported
 
-    async def _receive(self, link: Link, address: str, silence: Silence) -> Sequence[tuple[Kind, bytes]]:
+    async def _receive(self, link: Link, address: str, silence: IdleDetector) -> Sequence[tuple[Kind, bytes]]:
         """Return the next frames. While the log is idle, ping the node to check that it is alive.
 
         Raises:

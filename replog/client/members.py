@@ -99,7 +99,7 @@ def members_of(status: NodeStatus) -> Members:
 
 
 @attrs.frozen(kw_only=True)
-class Wanted:
+class ChangeRequest:
     """A validated membership change request."""
 
     voters: tuple[NodeId, ...]
@@ -136,7 +136,7 @@ def wanted(
     if_version: int | None,
     *,
     is_dry_run: bool,
-) -> Wanted:
+) -> ChangeRequest:
     """Validate the arguments of ``Client.change_members``. Raises ``TypeError`` or ``ValueError``."""
     new_addresses = {
         node: check_member_address(address_checked(address, f"addresses of n{node}"))
@@ -153,7 +153,7 @@ def wanted(
         )
         for node in sorted({*new_addresses, *new_incarnations, *new_witnesses})
     ]
-    return Wanted(
+    return ChangeRequest(
         voters=nodes_checked(voters, "voters"),
         learners=nodes_checked(learners, "learners"),
         described=tuple(described),

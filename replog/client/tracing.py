@@ -82,7 +82,7 @@ class TracedClient(Client):
         """Attach a sampled span's trace id to the next batch. Return the wall-clock start time in nanoseconds."""
         context = span.get_span_context()
         if span.is_recording() and context.trace_flags.sampled:
-            self._traffic.trace(f"00-{context.trace_id:032x}-{context.span_id:016x}-01")
+            self._io_loop.trace(f"00-{context.trace_id:032x}-{context.span_id:016x}-01")
         return time.time_ns()
 
     def _record_stages(self, span: Span, receipts: Sequence[Receipt], began_ns: int) -> None:

@@ -35,7 +35,6 @@ IO_MODULES = (
 IO_EXCEPTIONS: dict[str, set[str]] = {
     "replog.sim.runner": {"time"},  # measures how long a run took
     "replog.node.clients.queries": {"trio"},  # a decorator that defers KeyboardInterrupt
-    "replog.client.core.endpoints": {"replog.net"},  # formats connection errors
 }
 """Imports from ``IO_MODULES`` that a sans-IO module may have."""
 

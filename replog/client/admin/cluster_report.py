@@ -20,7 +20,7 @@ from replog.wire.status import RestoredFrom, format_span
 
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
-from .quorum_analysis import Gap, QuorumAnalysis, hearers, prospects_of
+from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, hearers
 from .quorum_analysis import own_cluster as own_cluster
 
 
@@ -134,7 +134,9 @@ def judge(
         cluster_id: The cluster to evaluate. If empty, the one that most nodes belong to.
         membership: The newest reported membership.
     """
-    standing = prospects_of(members, voter_count, cluster_id or own_cluster([member.cluster_id for member in members]))
+    standing = analyze_quorum(
+        members, voter_count, cluster_id or own_cluster([member.cluster_id for member in members])
+    )
     contradictions, problems = [*_contradictions(standing.members), *_rival_histories(standing)], _problems(standing)
     return ClusterReport(
         cluster_id=next((member.cluster_id for member in standing.members if member.cluster_id), ""),
@@ -449,7 +451,7 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     for member in members:
         if member.up and not member.is_voting and member.is_voter:
             why = member.problem or "its disk is not trusted"
-            steps.append(f"{member.node} has stopped voting: {why}; {standing.way_back(member)}.")
+            steps.append(f"{member.node} has stopped voting: {why}; {standing.recovery_advice(member)}.")
     steps += [f'{what}: {why}; see "a link is missing" in docs/OPERATING.md.' for what, why in _lost_links(standing)]
     if not all(member.is_clock_right for member in members):
         steps.append('set the clocks right (chrony, ntpd) and see "a clock is wrong" in docs/OPERATING.md.')

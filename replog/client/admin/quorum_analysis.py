@@ -199,7 +199,7 @@ class QuorumAnalysis:
         """The nodes with another history that know a quorum of this cluster's voters by other incarnations."""
         return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
 
-    def way_back(self, voter: MemberReport) -> str:
+    def recovery_advice(self, voter: MemberReport) -> str:
         """Return the advice for a running voter that abstains. Rejoining requires a quorum of the other voters."""
         if voter.awaited_peers:
             return f"wait a few seconds, and start or resume {' and '.join(voter.awaited_peers)}"
@@ -225,7 +225,7 @@ def own_cluster(cluster_ids: Sequence[str]) -> str:
     return max(counts, key=lambda cluster_id: counts[cluster_id], default="")
 
 
-def prospects_of(members: Sequence[MemberReport], voter_count: int, cluster_id: str) -> QuorumAnalysis:
+def analyze_quorum(members: Sequence[MemberReport], voter_count: int, cluster_id: str) -> QuorumAnalysis:
     own = [member for member in members if member.cluster_id in ("", cluster_id) and member.belongs]
     up = [member for member in own if member.up]
     reach = Connectivity(

@@ -33,7 +33,7 @@ SECOND_LOOK_AFTER_S = 0.3
 
 _NAMESAKE: Final = "f" * 32
 """A placeholder id for a different cluster that has the same id as the polled one."""
-FORGETFUL = "its directory was formatted anew"
+REFORMATTED = "its directory was formatted anew"
 
 
 async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice | Credentials = None) -> ClusterReport:
@@ -412,7 +412,7 @@ def _report(view: _PollResult, known: _ClusterFacts) -> MemberReport:
             up=False,
             is_voter=known.is_voter(view, name),
             cluster_id=view.cluster_id,
-            problem=view.problem if status is None else FORGETFUL,
+            problem=view.problem if status is None else REFORMATTED,
             belongs=not known.why_outside(name),
             is_refusing=view.is_refusal,
             is_reformatted=status is not None,

@@ -16,7 +16,7 @@ import msgspec
 from replog.apply.outcomes import SubmissionRefused
 from replog.wire.client_messages import Submit
 
-from .queues import Place
+from .queues import CommandPosition
 from .retry import Retry
 from .session_identity import Identity
 
@@ -33,19 +33,19 @@ class AbandonedSessions:
     def __init__(self, retry: Retry) -> None:
         self._retry = retry
         self._closings: dict[int, Submit] = {}
-        self._first: dict[int, Place] = {}
+        self._first: dict[int, CommandPosition] = {}
         self._is_sent = False
         """Whether all close requests were sent to the connected node and none was refused."""
         self._foreign: set[int] = set()
         """Sessions that the node refuses to close, because they were opened under this client's previous identity."""
 
     @property
-    def first(self) -> Place | None:
+    def first(self) -> CommandPosition | None:
         """The position of the first command that may still run, or None if there is no abandoned session."""
         return next(iter(self._first.values()), None)
 
     @property
-    def is_barred(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether this client's current identity is not allowed to close the oldest abandoned session."""
         return bool(self._foreign) and next(iter(self._first), 0) in self._foreign
 
@@ -54,7 +54,7 @@ class AbandonedSessions:
         """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
         return self._retry.at_s if self._closings else math.inf
 
-    def add(self, identity: Identity, first: Place) -> None:
+    def add(self, identity: Identity, first: CommandPosition) -> None:
         """Track an abandoned session whose commands from position ``first`` on may still run."""
         closing = identity.closing()  # Set the session id on the message, so that a refusal identifies the session.
         self._closings[identity.number] = msgspec.structs.replace(closing, session=identity.number)

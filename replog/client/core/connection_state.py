@@ -15,7 +15,7 @@ from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryR
 from replog.wire.link_progress import HANGS, Flow
 
 from .endpoints import Endpoints
-from .keepalive import Patience, Silence, Verdict
+from .keepalive import AdaptiveTimeout, IdleDetector, Verdict
 from .retry import Backoff
 
 _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
@@ -95,8 +95,8 @@ class Connection:
         """The leader's address from the last redirect. If it failed recently, it is retried later: the node may be
         fine.
         """
-        self._patience = Patience(options)
-        self._silence = Silence(options, self._patience)
+        self._patience = AdaptiveTimeout(options)
+        self._silence = IdleDetector(options, self._patience)
 
     def _enter(self, state: State) -> None:
         self.state = state
@@ -130,7 +130,7 @@ class Connection:
         self._greeted_at_s = now_s
         self._was_useful = False
         self._patience.on_greeted(self.address, now_s)
-        self._silence = Silence(self._options, self._patience)
+        self._silence = IdleDetector(self._options, self._patience)
 
     def on_message(self, message: NodeMessage) -> None:
         """Mark the connection as useful, unless the message only reports that the node is not the leader or has no

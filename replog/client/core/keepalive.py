@@ -30,7 +30,7 @@ class Verdict(enum.Enum):
     LEAVE = "end the link and look for another node"
 
 
-class Patience:
+class AdaptiveTimeout:
     """The adaptive timeout for the reply to a ping.
 
     A node that runs a slow query or command is as silent as a hung one. The client learns the difference when that node
@@ -102,14 +102,14 @@ class _Ping:
             self.times = 1
 
 
-class Silence:
+class IdleDetector:
     """Measures how long the connected node has been silent while a reply is outstanding, and decides when to ping or
     disconnect.
 
     The timeout counts from the ping, because the client's own process may have been busy before that.
     """
 
-    def __init__(self, options: ClientOptions, patience: Patience) -> None:
+    def __init__(self, options: ClientOptions, patience: AdaptiveTimeout) -> None:
         self._ping_after_s = options.ping_after_s
         self._patience = patience
         self._bytes_seen = -1

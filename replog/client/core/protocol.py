@@ -101,7 +101,7 @@ class ClientProtocol:
 
     def read(self, read: Read) -> None:
         """Queue a read. A linearizable read waits until the outcome of all previously abandoned commands is final."""
-        read.behind = self.session.forsaken_through
+        read.behind = self.session.abandoned_through
         self.reads.add(read)
 
     # --- connection lifecycle ---
@@ -134,7 +134,7 @@ class ClientProtocol:
         if self.trace and submissions and 0 < submissions[-1].session == session.number:
             submissions[-1], self.trace = msgspec.structs.replace(submissions[-1], trace=self.trace), ""
         messages: list[ClientMessage] = [*submissions]
-        if session.is_barred and self.reads.is_held(session.answered_below):
+        if session.is_blocked and self.reads.is_held(session.answered_below):
             self.reads.end_held(session.answered_below)
         if self.connection.is_linked and self.reads.has_work:
             messages += self.reads.take(now_s, session.answered_below, is_accepting=session.is_accepting)

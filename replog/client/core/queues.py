@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from replog.apply.outcomes import Replies
 from replog.client.call import Call, Receipt, Timing
 
-Place = tuple[int, int]
+CommandPosition = tuple[int, int]
 """A command's position among all commands of a client: (session generation, sequence number)."""
 
 _new_tuple = tuple.__new__
@@ -30,11 +30,11 @@ class Pending:
         """The slot and latency breakdown of the latest ``SlotTiming`` message."""
         self.doubtful: set[int] = set()
         """Sequence numbers that a node other than the current leader may hold."""
-        self.forsaken_through = 0
+        self.abandoned_through = 0
         """The highest sequence number whose caller gave up before the reply."""
-        self.let_go_from = 0
+        self.unresolved_from = 0
         """The lowest unanswered sequence number that is no longer resent but may still run; 0 if there is none."""
-        self.life = 0
+        self.generation = 0
         """The session generation: how often the sequence numbers have restarted."""
 
     @property
@@ -49,12 +49,12 @@ class Pending:
     @property
     def first_open(self) -> int:
         """Every command below this sequence number has been answered or can no longer run."""
-        return min(self.first, self.let_go_from or self.first)
+        return min(self.first, self.unresolved_from or self.first)
 
     def forsake(self, call: Call) -> None:
         """Record that the caller of ``call`` gave up before all replies arrived."""
         if call.is_sent and call.left:
-            self.forsaken_through = max(self.forsaken_through, call.first_sequence + len(call.payloads) - 1)
+            self.abandoned_through = max(self.abandoned_through, call.first_sequence + len(call.payloads) - 1)
 
     def settle(self, message: Replies, wake: Callable[[Call], None]) -> None:
         """Store each reply in its call and wake the calls that are complete. This is the client's hot loop."""
@@ -116,19 +116,19 @@ class Pending:
             self.bytes -= len(call.payloads[sequence - call.first_sequence])
             self.doubtful.discard(sequence)
 
-    def let_go(self, sequences: Iterable[int]) -> None:
+    def stop_resending(self, sequences: Iterable[int]) -> None:
         """Stop resending commands that may still run. ``sequences`` must be in ascending order."""
         sequences = list(sequences)
         if sequences:
-            self.let_go_from = min(sequences[0], self.let_go_from or sequences[0])
+            self.unresolved_from = min(sequences[0], self.unresolved_from or sequences[0])
             self.take_back(sequences)
 
     def restart(self) -> None:
         """Clear the queue and restart the sequence numbers at 1 for a new session."""
         self.calls.clear()
         self.doubtful.clear()
-        self.bytes = self.forsaken_through = self.let_go_from = 0
-        self.life += 1
+        self.bytes = self.abandoned_through = self.unresolved_from = 0
+        self.generation += 1
         self.next_sequence = self._first = 1
 
 

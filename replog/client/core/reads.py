@@ -37,7 +37,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 
-from .queues import Place
+from .queues import CommandPosition
 from .retry import Backoff, Retry
 from .session_identity import COMMAND_ENVELOPE_BYTES
 
@@ -94,7 +94,7 @@ class Read(Asked):
         super().__init__(deadline_s)
         self.request = request
         self.is_stale = is_stale
-        self.behind: Place = (0, 0)
+        self.behind: CommandPosition = (0, 0)
         """The position of the client's command that must be answered before this read is sent."""
         self.answer: Answer | None = None
 
@@ -209,11 +209,11 @@ class Reads:
     def forget(self, question: Question) -> None:
         self._questions.pop(question.message.request, None)
 
-    def is_held(self, answered_below: Place) -> bool:
+    def is_held(self, answered_below: CommandPosition) -> bool:
         """Return whether the next linearizable read is waiting for one of this client's commands."""
         return bool(self._linearizable) and self._linearizable[0].behind >= answered_below
 
-    def end_held(self, answered_below: Place) -> None:
+    def end_held(self, answered_below: CommandPosition) -> None:
         """Fail the reads that wait for a command whose outcome this client can never learn."""
         reason = (
             "an abandoned command of this client may still be applied. Its session was opened under another name "
@@ -225,7 +225,9 @@ class Reads:
 
     # --- sending ---
 
-    def take(self, now_s: float, answered_below: Place = (0, 1), *, is_accepting: bool) -> list[ClientMessage]:
+    def take(
+        self, now_s: float, answered_below: CommandPosition = (0, 1), *, is_accepting: bool
+    ) -> list[ClientMessage]:
         """Return the messages to send now. Requests that need a leader are sent only if ``is_accepting``.
 
         ``answered_below`` is the position before which all of this client's commands have a final outcome.
@@ -233,7 +235,7 @@ class Reads:
         messages: list[ClientMessage] = []
         if self._stale and self._retry_stale.may_send(now_s):
             messages += self._queries(self._stale, _ALL, is_stale=True)
-        if (self._linearizable or self._questions) and (not self._retry.is_troubled or self._retry.may_send(now_s)):
+        if (self._linearizable or self._questions) and (not self._retry.is_retrying or self._retry.may_send(now_s)):
             messages += self._unsent_questions(is_accepting=is_accepting)
             if is_accepting:
                 messages += self._queries(self._linearizable, answered_below, is_stale=False)
@@ -245,7 +247,7 @@ class Reads:
                 question.is_sent = True
                 yield question.message
 
-    def _queries(self, reads: deque[Read], answered_below: Place, *, is_stale: bool) -> Iterator[Query]:
+    def _queries(self, reads: deque[Read], answered_below: CommandPosition, *, is_stale: bool) -> Iterator[Query]:
         """Batch queued reads into ``Query`` messages, up to the limit on bytes in flight."""
         while reads and reads[0].behind < answered_below and self._sent_bytes < self._sent_bytes_max:
             together = [reads.popleft()]
@@ -276,7 +278,7 @@ class Reads:
     def on_leads(self, now_s: float) -> None:
         """Resend all unanswered requests because the node became leader, with backoff if that keeps failing."""
         self.on_disconnected()
-        self._retry.hurry(now_s)
+        self._retry.retry_now(now_s)
 
     def on_answers(self, message: QueryAnswers) -> None:
         failed = frozenset(message.failed)
@@ -292,9 +294,9 @@ class Reads:
             read.answer = Answer(answer, message.applied_through)
             is_from_leader = not read.is_stale
             wake(read)
-        if self._retry_stale.is_troubled and not is_from_leader:
+        if self._retry_stale.is_retrying and not is_from_leader:
             self._retry_stale.succeed()
-        if is_from_leader and self._retry.is_troubled:
+        if is_from_leader and self._retry.is_retrying:
             self._retry.succeed()
 
     def on_refused(self, message: QueryRefused, now_s: float) -> None:

@@ -41,14 +41,14 @@ class Retry:
     its first submission, the *probe*, so that an overloaded leader is not flooded with thousands of commands.
     """
 
-    __slots__ = ("_backoff", "_has_hurried", "at_s", "is_probing", "is_troubled", "probe")
+    __slots__ = ("_backoff", "_has_retried_now", "at_s", "is_probing", "is_retrying", "probe")
 
     def __init__(self, backoff: Backoff) -> None:
         self._backoff = backoff
-        self._has_hurried = False
+        self._has_retried_now = False
         self.at_s = math.inf
         """When the current delay ends; infinity if there is none."""
-        self.is_troubled = False
+        self.is_retrying = False
         """Whether an attempt has failed and none has succeeded since."""
         self.is_probing = False
         """Whether further commands are held back until the probe is answered."""
@@ -57,7 +57,7 @@ class Retry:
 
     def pause(self, now_s: float) -> None:
         """Start a backoff delay after a failure. Further failures during the delay do not extend it."""
-        self.is_troubled = True
+        self.is_retrying = True
         if self.at_s == math.inf:
             self.at_s = now_s + self._backoff.next_s()
 
@@ -68,12 +68,12 @@ class Retry:
         self.at_s = math.inf
         return True
 
-    def hurry(self, now_s: float) -> None:
+    def retry_now(self, now_s: float) -> None:
         """Allow one immediate retry. If that was already tried without success, back off and probe instead."""
-        if self._has_hurried:
+        if self._has_retried_now:
             self.pause(now_s)
             self.begin_probing()
-        self.is_troubled = self._has_hurried = True
+        self.is_retrying = self._has_retried_now = True
 
     def begin_probing(self) -> None:
         self.is_probing = True
@@ -82,7 +82,7 @@ class Retry:
     def succeed(self) -> None:
         """Reset the backoff because a request was accepted."""
         self._backoff.reset()
-        self._has_hurried = self.is_troubled = self.is_probing = False
+        self._has_retried_now = self.is_retrying = self.is_probing = False
         self.at_s = math.inf
         self.probe = 0
 
@@ -97,7 +97,7 @@ class Resending:
     SIGCOMM 1988).
     """
 
-    __slots__ = ("_acknowledged_below", "_before", "_began", "_room", "due_from", "held_from")
+    __slots__ = ("_acknowledged_below", "_before", "_began", "_window", "due_from", "held_from")
 
     def __init__(self) -> None:
         self.due_from = 0
@@ -108,7 +108,7 @@ class Resending:
         """The first sequence number of the last resend, and the acknowledgement that was sent with it."""
         self._before = (0, 0)
         """The previous values of these two fields, for ``withdraw``."""
-        self._room = math.inf
+        self._window = math.inf
         """The window: the number of commands to resend at a time."""
 
     def ask_again(self, first: int) -> None:
@@ -129,13 +129,13 @@ class Resending:
             return False
         self.due_from = pending.first
         if self._began:
-            self._room = max(1, 2 * (expected - self._began))
+            self._window = max(1, 2 * (expected - self._began))
         return expected == self._began
 
     def on_answered(self, pending: Pending) -> None:
         """Once all resent commands are answered, double the window and schedule the held-back commands."""
         if pending.first >= self.held_from:
-            self._room *= 2
+            self._window *= 2
             if pending.calls:
                 self.due_from = pending.first
             else:
@@ -156,12 +156,12 @@ class Resending:
         self._began, self._acknowledged_below = again[0], pending.first
         if is_probe:
             self.held_from = again[0] + 1
-        elif len(again) > self._room:
-            room = int(self._room)
-            self.held_from = again[room]
-            del again[room:]
+        elif len(again) > self._window:
+            window = int(self._window)
+            self.held_from = again[window]
+            del again[window:]
         else:
-            self._room = math.inf
+            self._window = math.inf
         return again
 
     def withdraw(self) -> None:

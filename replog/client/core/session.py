@@ -68,7 +68,7 @@ from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NOT_ALLOWED, NodeMessage, NotLeader, SlotTiming, Submit
 
 from .abandoned_sessions import AbandonedSessions
-from .queues import Backlog, Pending, Place
+from .queues import Backlog, CommandPosition, Pending
 from .retry import Backoff, Resending, Retry
 from .session_identity import COMMAND_ENVELOPE_BYTES, Identity
 
@@ -105,7 +105,7 @@ class ClientSession:
         self._wake = wake
         self._options = options
         self._backlog, self._pending = Backlog(), Pending()
-        self._leaving = AbandonedSessions(Retry(backoff()))
+        self._abandoned = AbandonedSessions(Retry(backoff()))
         self._last_refusal = ""
         self._next_deadline_s = inf
         """Lower bound of all call deadlines. The calls, which may be very many, are scanned only once it has passed."""
@@ -147,27 +147,27 @@ class ClientSession:
         return bool(self._pending.calls) or bool(self._backlog.calls)
 
     @property
-    def forsaken_through(self) -> Place:
+    def abandoned_through(self) -> CommandPosition:
         """The position of the last sent command whose caller gave up before the reply.
 
         That caller may next read the state to see whether the command ran, so linearizable reads wait for its reply.
         """
-        return self._pending.life, self._pending.forsaken_through
+        return self._pending.generation, self._pending.abandoned_through
 
     @property
-    def answered_below(self) -> Place:
+    def answered_below(self) -> CommandPosition:
         """Every command before this position has been answered or can no longer run."""
-        return self._leaving.first or (self._pending.life, self._pending.first_open)
+        return self._abandoned.first or (self._pending.generation, self._pending.first_open)
 
     @property
-    def is_barred(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether ``answered_below`` is stuck because this client may not close an abandoned session."""
-        return self._leaving.is_barred
+        return self._abandoned.is_blocked
 
     @property
     def is_ready(self) -> bool:
         """Whether nothing is in flight and a new command could be sent immediately."""
-        is_idle = self.number > 0 and not self._pending.calls and not self._retry.is_troubled
+        is_idle = self.number > 0 and not self._pending.calls and not self._retry.is_retrying
         return self.is_accepting and self._is_led and is_idle
 
     @property
@@ -189,7 +189,7 @@ class ClientSession:
         """When ``take_submissions`` must be called next if no event arrives; infinity if no retry is scheduled."""
         if not self.is_accepting:
             return math.inf
-        return min(self._retry.at_s if self.has_work else math.inf, self._leaving.deadline_s)
+        return min(self._retry.at_s if self.has_work else math.inf, self._abandoned.deadline_s)
 
     # --- sending ---
 
@@ -199,16 +199,16 @@ class ClientSession:
         These close old sessions, resend commands, open a session, or carry new commands up to the in-flight limits.
         """
         submissions = self._take_own(now_s)
-        return self._leaving.take(now_s) + submissions if self.is_accepting else submissions
+        return self._abandoned.take(now_s) + submissions if self.is_accepting else submissions
 
     def _take_own(self, now_s: float) -> list[Submit]:
         """Return the submissions of the current session, or the one that opens a session."""
         retry, pending = self._retry, self._pending
-        if not self.is_accepting or (retry.is_troubled and not retry.may_send(now_s)):
+        if not self.is_accepting or (retry.is_retrying and not retry.may_send(now_s)):
             return []
         submissions = self._resend() if self._resending.due_from else []
         if self._is_rolling_over and not pending.calls:
-            if not pending.let_go_from:
+            if not pending.unresolved_from:
                 submissions.append(self.identity.closing())
             self._leave_session()
         is_busy = pending.calls and (retry.is_probing or self._resending.held_from)
@@ -235,7 +235,7 @@ class ClientSession:
             return []
         is_wanted = any(pending.calls[sequence].is_waited_for for sequence in again)
         if retry.is_probing and self._last_refusal and not is_wanted:
-            pending.let_go(again)  # No caller waits for these commands: see "Refusals" in the module docstring.
+            pending.stop_resending(again)  # No caller waits for these commands: see "Refusals" in the module docstring.
             self._resending.withdraw()
             self._is_rolling_over = True
             return []
@@ -269,11 +269,11 @@ class ClientSession:
         that the node reports.
         """
         self.on_disconnected()
-        self.identity.be_called(name)
+        self.identity.set_name(name)
         self._node = NodeId(node)
         self.is_accepting, self._is_led = True, is_leading
         self._retry.at_s = math.inf  # The backoff delay applied to the previous connection.
-        self._leaving.on_connected()
+        self._abandoned.on_connected()
         self._send_again()
 
     def on_disconnected(self) -> None:
@@ -314,7 +314,7 @@ class ClientSession:
         if message.session == self.identity.number:
             self._pending.settle(message, self._wake)
             retry = self._retry
-            if retry.is_troubled:
+            if retry.is_retrying:
                 end = message.first_sequence + len(message.replies)
                 if not retry.is_probing or message.first_sequence <= retry.probe < end:
                     self._last_refusal = ""
@@ -343,10 +343,10 @@ class ClientSession:
         If the node names itself as the new leader, the commands are resent to it, with backoff if that keeps failing.
         """
         self._send_again()
-        self._leaving.on_refused(now_s)
+        self._abandoned.on_refused(now_s)
         self.is_accepting = self._is_led = message.leader > 0 and message.leader == self._node
         if self.is_accepting:
-            self._retry.hurry(now_s)
+            self._retry.retry_now(now_s)
 
     def _on_gap(self, message: SequenceGap, now_s: float) -> None:
         """Schedule the commands for resending that a replica skipped, because an earlier command was missing or it had
@@ -355,7 +355,7 @@ class ClientSession:
         If the same commands were already resent without success, back off first.
         """
         if message.expected < message.acknowledged_below:
-            self._let_go_of_all(
+            self._stop_resending_all(
                 "the cluster has lost commands that it had acknowledged: its disks were rolled back; check its state"
             )
             self._leave_session()
@@ -364,7 +364,7 @@ class ClientSession:
 
     def _on_expired(self, number: int, now_s: float) -> None:
         """Handle an expired session: requeue the calls that definitely did not run, and fail the others."""
-        self._leaving.on_gone(number)
+        self._abandoned.on_gone(number)
         if number != self.number:
             return
         for call in reversed(self._pending.calls_of(self._pending.calls)):
@@ -373,12 +373,12 @@ class ClientSession:
             else:
                 self._end(call, self.identity.lost())
         self._forget_session()
-        self._retry.hurry(now_s)
+        self._retry.retry_now(now_s)
 
     def _on_refused(self, message: SubmissionRefused, now_s: float) -> None:
         """Resend, requeue or fail the commands of a refused submission. See "Refusals" in the module docstring."""
         if message.session not in (0, self.number):
-            self._leaving.on_refused(now_s, message)
+            self._abandoned.on_refused(now_s, message)
             return
         self._last_refusal = message.reason
         if not message.session:
@@ -392,7 +392,7 @@ class ClientSession:
                 for call in self._backlog.clear():
                     self._end(call, final(message.reason))
         elif message.code in _DEFECTS:
-            self._let_go_of_all(f"a node rejected the commands of this session: {message.reason}")
+            self._stop_resending_all(f"a node rejected the commands of this session: {message.reason}")
             self._leave_session()
         elif refused := self._pending.from_number(message.first_sequence):
             # If the refused submission was a duplicate that has been answered since, later commands face no gap.
@@ -427,8 +427,8 @@ class ClientSession:
     def _leave_session(self) -> None:
         """Switch to a new session. If commands of the old one may still run, track it until the log has closed it."""
         pending = self._pending
-        if pending.let_go_from:
-            self._leaving.add(self.identity, (pending.life, pending.let_go_from))
+        if pending.unresolved_from:
+            self._abandoned.add(self.identity, (pending.generation, pending.unresolved_from))
         self._forget_session()
 
     def _forget_session(self) -> None:
@@ -463,11 +463,11 @@ class ClientSession:
             self._end(call, _gave_up(call, self._last_refusal, why, is_replaced=self._is_replaced))
         self._backlog.drop_unwanted()
 
-    def _let_go_of_all(self, why: str) -> None:
+    def _stop_resending_all(self, why: str) -> None:
         """Stop resending all in-flight commands and fail their calls with ``OutcomeUnknown``."""
         for call in self._pending.calls_of(self._pending.calls):
             self._end(call, OutcomeUnknown(why))
-        self._pending.let_go(list(self._pending.calls))
+        self._pending.stop_resending(list(self._pending.calls))
 
     def _end(self, call: Call, error: ReplogError) -> None:
         if call.end(error):

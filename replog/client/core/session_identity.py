@@ -43,7 +43,7 @@ class Identity:
         """Why the session can run no more commands (the cluster was replaced); empty otherwise."""
         self._is_timed = is_timed
 
-    def be_called(self, name: str) -> None:
+    def set_name(self, name: str) -> None:
         """Adopt the client identity that a node reported. An unopened session derives its key from it."""
         if name != self.name:
             self.name = name

@@ -28,7 +28,7 @@ class Cluster(Client):
     """The client's membership calls, answered by a model of the leader."""
 
     def __init__(self) -> None:
-        self._options, self._random, self._traffic = ClientOptions(), random.Random(0), cast(Any, self)
+        self._options, self._random, self._io_loop = ClientOptions(), random.Random(0), cast(Any, self)
         self.reads = self
         self.version = 1
         self.voters: tuple[str, ...] = THREE

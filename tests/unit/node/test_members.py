@@ -86,7 +86,7 @@ async def test_a_client_learns_newcomers_from_the_node_that_it_stays_with(tmp_pa
         await change(cluster, (1,), (2, 3))
         await change(cluster, (1, 2, 3))
         await submit(client, [b"a"])
-        assert client._traffic.connection.reconnects == 0
+        assert client._io_loop.connection.reconnects == 0
         await cluster[1].crash()
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"5"
 

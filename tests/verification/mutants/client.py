@@ -60,7 +60,7 @@ MUTANTS = (
         "if False:",
     ),
     _mutant("what was held back is forgotten", RESENDING, "if pending.first >= self.held_from:", "if False:"),
-    _mutant("the whole rest is sent for each gap", RESENDING, "elif len(again) > self._room:", "elif False:"),
+    _mutant("the whole rest is sent for each gap", RESENDING, "elif len(again) > self._window:", "elif False:"),
     _mutant(
         "unanswered replies are acknowledged",
         PENDING,
@@ -70,7 +70,7 @@ MUTANTS = (
     _mutant(
         "a node that names itself is asked at once",
         "client/core/retry.py",
-        "        if self._has_hurried:\n",
+        "        if self._has_retried_now:\n",
         "        if False:\n",
     ),
     _mutant(

@@ -8,7 +8,7 @@ import pytest
 
 from replog.cli.support.cluster_view import membership_line, saved_lines, state_text
 from replog.client.admin.cluster_report import SavedReport
-from replog.client.admin.status_poll import FORGETFUL, survey
+from replog.client.admin.status_poll import REFORMATTED, survey
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import Lineage
 from replog.wire.status import RestoredFrom
@@ -190,7 +190,7 @@ async def test_a_node_that_was_formatted_anew_is_down() -> None:
         nodes[2].status = {"incarnation": "b3", "links": {"n1": "refused", "n2": "refused"}}
         report = await survey([node.address for node in nodes], timeout_s=5.0)
         assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes"
-        assert (report.members[2].up, report.members[2].problem) == (False, FORGETFUL)
+        assert (report.members[2].up, report.members[2].problem) == (False, REFORMATTED)
         assert '"replace a dead node"' in " ".join(report.next_steps)
         nodes[1].status |= {"met": {"n3": "b3"}}
         assert (await survey([nodes[0].address], timeout_s=5.0)).members[2].up

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from replog.apply.sessions import SessionOptions
 from replog.client.call import Call, Receipt
-from replog.client.core.queues import Place
+from replog.client.core.queues import CommandPosition
 from replog.errors import CommandTooLarge, OutcomeUnknown, Overloaded, Refused, SessionExpired, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Submit
@@ -54,7 +54,7 @@ class Story:
         self.wire: list[Submit] = []
         self.limbo: list[Submit] = []
         self.calls: list[Call] = []
-        self.asked: list[tuple[Place, list[bytes]]] = []
+        self.asked: list[tuple[CommandPosition, list[bytes]]] = []
         """Reads that wait, and the commands that they ask about."""
         self.told: list[tuple[bytes, int]] = []
         """How often a command had been done, when a read was let go that asked about it."""
@@ -81,7 +81,7 @@ class Story:
         """A linearizable read, by whoever had no answer."""
         gone = [call for call in self.calls if call.is_abandoned or isinstance(call.error, OutcomeUnknown)]
         payloads = [payload for call in gone for payload in call.payloads]
-        self.asked.append((self.bench.session.forsaken_through, payloads))
+        self.asked.append((self.bench.session.abandoned_through, payloads))
 
     def _act(self, name: str, argument: Any) -> None:
         bench = self.bench

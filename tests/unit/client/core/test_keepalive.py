@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from replog.client.core.keepalive import SLOWEST_TIMES, Patience, Silence, Verdict
+from replog.client.core.keepalive import SLOWEST_TIMES, AdaptiveTimeout, IdleDetector, Verdict
 from replog.client.options import ClientOptions
 from replog.wire.link_progress import Flow
 
@@ -17,7 +17,7 @@ FOR_EVER_S = 60.0
 
 def left_after_s(flow_at: Callable[[float], Flow]) -> float:
     """How long a node is borne that says nothing, when what it is asked goes its way like this."""
-    silence = Silence(OPTIONS, Patience(OPTIONS))
+    silence = IdleDetector(OPTIONS, AdaptiveTimeout(OPTIONS))
     silence.on_heard(0, 0.0)
     for step in range(round(FOR_EVER_S / STEP_S)):
         if silence.judge(flow_at(step * STEP_S), step * STEP_S) is Verdict.LEAVE:
@@ -64,7 +64,7 @@ def test_one_last_piece_that_a_stopped_machine_takes_is_no_slow_way() -> None:
 
 def test_patience_that_is_over_does_not_come_back() -> None:
     """A client that met a slow node once, and a short silence hours later, leaves one that hangs as soon as ever."""
-    patience = Patience(OPTIONS)
+    patience = AdaptiveTimeout(OPTIONS)
     for now_s in (1.0, 2.0):
         patience.on_left("a:1")
         patience.on_greeted("a:1", now_s)

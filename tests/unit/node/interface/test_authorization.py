@@ -346,8 +346,8 @@ async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: P
         proved[0] = Principal("client", "clerk")
         async with cluster.client() as client:
             assert (await client.submit(b"a")).reply == b"1"
-            assert client._traffic.session.identity.key == session_key(
-                client._traffic.session.identity.secret, "client/clerk"
+            assert client._io_loop.session.identity.key == session_key(
+                client._io_loop.session.identity.secret, "client/clerk"
             )
             for refused in (client.query(b"total"), client.status(), anext(client.follow())):
                 with pytest.raises(replog.NotAllowed, match="client/clerk lacks the role read"):

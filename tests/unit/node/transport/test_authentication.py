@@ -428,7 +428,7 @@ async def test_no_secret_is_told(tmp_path: Path, certificates: Path, secrets: li
             async with cluster.client() as client:
                 await client.submit(b"canary in a command", timeout=DEADLINE_S)
                 await client.query(b"canary in a query")
-                secret = client._traffic.session.identity.secret
+                secret = client._io_loop.session.identity.secret
                 secrets += ["canary", secret.hex(), repr(secret)[2:-1]]
                 told.append(repr(await client.status()))
             a_node = cluster[1].node.transport.trust.credentials  # which may ask for all of them

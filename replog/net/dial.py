@@ -1,8 +1,6 @@
-"""Connecting to a node as a client; under trio and asyncio alike.
+"""Connects to a node and performs the client handshake, under trio or asyncio.
 
-It knows the greeting and nothing of sessions: what goes over the link afterwards is its user's matter.
-
-Never: look for the leader.
+Sessions and leader discovery are left to the caller.
 """
 
 from __future__ import annotations
@@ -31,21 +29,23 @@ from .tls.credentials import Credentials
 
 DIAL_TIMEOUT_S = 0.5
 ATTEMPT_S = 0.25
-"""So long an attempt to connect has for itself before another one is begun beside it."""
+"""How long a connection attempt runs alone before another attempt starts concurrently."""
 GREETING_TIMES = 4
-"""How many times what it took to connect a node may take to greet, at least: both ways together are gone three times
-over TLS, and once more if a packet is lost."""
+"""The minimum handshake timeout, as a multiple of the TCP connect time.
+
+A handshake over TLS takes three round trips, and one more if a packet is lost.
+"""
 FRAME_BYTES_MAX = 64 * 2**20
 LINK_UNSENT_BYTES_MAX = 64 * 2**20
 
 STILL_LOOKING = "its name is still being looked up"
 
 Dial = Callable[[str, bytes], Awaitable[tuple[Link, Welcome]]]
-"""``dial`` with all but the address and the cluster."""
+"""The type of ``dial`` with every argument bound except the address and the cluster id."""
 
 
 class OtherCluster(Refused):
-    """The node belongs to ``cluster``, and not to the one that is looked for."""
+    """The node belongs to a different cluster than the requested one. ``cluster`` is the node's cluster id."""
 
     def __init__(self, message: str, cluster: bytes) -> None:
         super().__init__(message)
@@ -64,33 +64,33 @@ async def dial(
     timeout_s: float = DIAL_TIMEOUT_S,
     credentials: Credentials | None = None,
 ) -> tuple[Link, Welcome]:
-    """Connect and greet.
+    """Connect to the node at ``address`` and perform the handshake.
 
-    Parameters
-    ----------
-    timeout_s: for each of three: to look the name up, if nothing is known of it yet, to connect, and to be answered;
-        for the answer it is longer where it took long to connect.
-    credentials: for TLS; their files are looked at anew.
+    Args:
+        timeout_s: The timeout for each of three steps: the DNS lookup (if the name is not cached), the TCP connect and
+            the handshake. The handshake gets more time if connecting was slow.
+        credentials: The TLS credentials. Their files are reloaded if they have changed.
 
-    Raises
-    ------
-    ValueError: the address is none.
-    OSError, TimeoutError, LinkClosed, FrameError: nobody is there, or nobody who speaks this protocol.
-    Refused: the node does not let this client in.
-    OtherCluster: that, because it belongs to another one than ``cluster``.
-    ClusterReplaced: it was restored from what ``cluster`` had.
+    Raises:
+        ValueError: The address is malformed.
+        OSError, TimeoutError, LinkClosed, FrameError: The node is unreachable or does not speak this protocol.
+        Refused: The node refused this client.
+        OtherCluster: The node refused this client because it does not belong to ``cluster``.
+        ClusterReplaced: The node's cluster was restored from a backup of ``cluster``.
     """
     host, port = split_address(address)
     if credentials is not None:
-        with suppress(ConfigError):  # those that were read last may still do
+        with suppress(ConfigError):  # keep using the previously loaded files
             credentials.reload()
     sock, connecting_s = await _timed_socket(host, port, timeout_s)
-    greeting_s = max(timeout_s, GREETING_TIMES * connecting_s)
+    handshake_s = max(timeout_s, GREETING_TIMES * connecting_s)
     try:
-        with anyio.fail_after(greeting_s):
+        with anyio.fail_after(handshake_s):
             link, welcome = await greet(sock, cluster, name, credentials)
     except TimeoutError:
-        raise TimeoutError(f"no greeting within {greeting_s:.1f} s: it hangs, or the way there is slow") from None
+        raise TimeoutError(
+            f"no handshake within {handshake_s:.1f} s: the node is hung or the network is slow"
+        ) from None
     if welcome.refusal:
         link.close()
         if cluster and welcome.replaces == cluster:
@@ -105,31 +105,32 @@ async def dial(
 async def greet(
     sock: socket.socket, cluster: bytes, name: str, credentials: Credentials | None = None
 ) -> tuple[Link, Welcome]:
-    """Greet over a connected socket, which is the link's from here on; the welcome may hold a refusal.
+    """Perform the handshake on a connected socket, which the returned link then owns. The Welcome may be a refusal.
 
-    While a cluster is switched over (``accept-both``) nobody knows whether the other end speaks TLS, and one that does
-    not only hangs up: then it is greeted without, over another connection to the same place. TLS always comes first,
-    as the other end may have got it since. One that speaks TLS and refuses this end is not asked again without.
+    In ``accept-both`` mode the other end may not use TLS yet, in which case it just closes the connection. The
+    handshake is then retried without TLS on a new connection. TLS is always tried first, because the other end may have
+    enabled it since the last attempt. There is no fallback if the other end uses TLS and rejects this end.
 
-    Raises ``LinkClosed``, ``FrameError`` and ``OSError``.
+    Raises:
+        LinkClosed, FrameError, OSError: The handshake failed.
     """
     if credentials is None or credentials.is_required:
-        return await _greet(sock, cluster, name, credentials)
+        return await _handshake(sock, cluster, name, credentials)
     family = sock.family
     try:
-        place = sock.getpeername()
+        sockaddr = sock.getpeername()
     except OSError:
         sock.close()
         raise
     try:
-        return await _greet(sock, cluster, name, credentials)
+        return await _handshake(sock, cluster, name, credentials)
     except Untrusted as error:
         if not isinstance(error.__cause__, HungUp):
             raise
-    return await _greet(await _connected(family, place), cluster, name, None)
+    return await _handshake(await _connected(family, sockaddr), cluster, name, None)
 
 
-async def _greet(
+async def _handshake(
     sock: socket.socket, cluster: bytes, name: str, credentials: Credentials | None
 ) -> tuple[Link, Welcome]:
     link = Link(sock, _WELCOME, payload_bytes_max=HELLO_BYTES_MAX, write_buffer_bytes_max=LINK_UNSENT_BYTES_MAX)
@@ -149,7 +150,7 @@ async def _greet(
 
 
 async def secure_dialled(link: Link, credentials: Credentials) -> None:
-    """Begin TLS over a link that this end has dialled. Raises ``Untrusted`` and ``LinkClosed``."""
+    """Start TLS on an outgoing link and identify the other end. Raise ``Untrusted`` or ``LinkClosed`` on failure."""
     certificate = await link.secure(credentials, is_server=False)
     try:
         link.principal = credentials.recognise(certificate, is_server=False)
@@ -158,7 +159,7 @@ async def secure_dialled(link: Link, credentials: Credentials) -> None:
 
 
 def told_address(address: str) -> tuple[str, int]:
-    """Host and port of an address that a node may have told: one that can't be is nobody there, an ``OSError``."""
+    """Split an address that a node may have advertised. Raise ``OSError`` if it is malformed, as if unreachable."""
     try:
         return split_address(address)
     except ValueError as error:
@@ -166,7 +167,7 @@ def told_address(address: str) -> tuple[str, int]:
 
 
 def in_words(error: BaseException) -> str:
-    """Why a connection failed, as an operator would say it."""
+    """Return a short description of a connection failure for operators."""
     match error:
         case Untrusted():
             return str(error)
@@ -182,26 +183,25 @@ def in_words(error: BaseException) -> str:
 
 
 async def connected_socket(host: str, port: int, *, timeout_s: float = math.inf) -> socket.socket:
-    """A plain socket, connected. Whoever is greeted well over it tells ``NAMES`` (``put_first``): behind a proxy or a
-    tunnel nobody may be there.
+    """Return a connected TCP socket.
 
-    Parameters
-    ----------
-    timeout_s: to look the name up, if nothing is known of it yet, and again to connect.
+    After a successful handshake, the caller should call ``NAMES.put_first``. A TCP connection alone does not show that
+    the address works, because a proxy or tunnel may have no node behind it.
 
-    Raises
-    ------
-    UnknownHost: the name stands for nothing.
-    TimeoutError: the one or the other took too long; the text says which.
-    OSError: each address has said no; this is the last one's.
+    Args:
+        timeout_s: The timeout for the DNS lookup (if the name is not cached), and separately for connecting.
+
+    Raises:
+        UnknownHost: The name does not resolve.
+        TimeoutError: The lookup or the connect timed out. The message says which.
+        OSError: Every address failed. This is the error of the last one.
     """
     sock, _ = await _timed_socket(host, port, timeout_s)
     return sock
 
 
 async def _timed_socket(host: str, port: int, timeout_s: float) -> tuple[socket.socket, float]:
-    """The same, and how long the attempt took that was answered: so far away it is, however long its name was looked up
-    and others were tried."""
+    """Return a connected socket and the duration of the successful attempt, which estimates the round-trip time."""
     try:
         with anyio.fail_after(timeout_s):
             addresses = await NAMES.addresses_of(host)
@@ -215,10 +215,11 @@ async def _timed_socket(host: str, port: int, timeout_s: float) -> tuple[socket.
 
 
 async def _first_connected(host: str, port: int, addresses: list[Address]) -> tuple[socket.socket, float]:
-    """The kernel repeats a packet that was lost after a second, and then ever more rarely; so another attempt is begun
-    each ``ATTEMPT_S``, to the next one of the name's addresses, beside those under way. The first that is answered
-    counts: a path that works again is found at once, and an address where nobody is hides no other. It stays the last
-    to be tried again until somebody has greeted there.
+    """Race connection attempts to ``addresses``, and return the first connected socket and its connect time.
+
+    The kernel resends a lost SYN only after a second, and then backs off. A new attempt to the next address therefore
+    starts every ``ATTEMPT_S``, while earlier attempts continue. A recovered path is found quickly, and a dead address
+    does not block the others. Each address that is tried moves to the end of the list until a handshake succeeds there.
     """
     attempts = _Attempts(len(addresses))
     try:
@@ -229,10 +230,10 @@ async def _first_connected(host: str, port: int, addresses: list[Address]) -> tu
                 NAMES.put_last(host, address)
                 tasks.start_soon(attempts.make, address, port)
                 with anyio.move_on_after(ATTEMPT_S):
-                    await attempts.news.wait()
+                    await attempts.changed.wait()
                 if attempts.is_over:
                     break
-                attempts.news = anyio.Event()
+                attempts.changed = anyio.Event()
             tasks.cancel_scope.cancel()
     except BaseException:
         if attempts.connected is not None:
@@ -246,15 +247,15 @@ async def _first_connected(host: str, port: int, addresses: list[Address]) -> tu
 
 
 class _Attempts:
-    """To connect to one of ``count`` addresses, several at a time."""
+    """The shared state of concurrent connection attempts to ``count`` addresses."""
 
     def __init__(self, count: int) -> None:
         self._count = count
         self.connected: tuple[Address, socket.socket, float] | None = None
-        """Who was first, and how long it took."""
+        """The address, socket and duration of the first successful attempt."""
         self.refused: set[Address] = set()
         self.failure = OSError()
-        self.news = anyio.Event()
+        self.changed = anyio.Event()
 
     @property
     def is_over(self) -> bool:
@@ -272,14 +273,14 @@ class _Attempts:
                 self.connected = address, sock, anyio.current_time() - began_s
             else:
                 sock.close()
-        self.news.set()
+        self.changed.set()
 
 
-async def _connected(family: int, place: Any) -> socket.socket:
+async def _connected(family: int, sockaddr: Any) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
-        code = sock.connect_ex(place)
+        code = sock.connect_ex(sockaddr)
         if code == errno.EINPROGRESS:
             await anyio.wait_writable(sock)
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)

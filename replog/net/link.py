@@ -1,15 +1,11 @@
-"""One framed TCP link: writes that never wait, reads that take a lot at once.
+"""A framed TCP connection with non-blocking writes and large reads.
 
-A turn writes one frame a link. ``write`` tries the socket at once, because handing it to a task would cost more than
-the send; what the socket does not take is kept, up to a limit, and a task of the link's own sends it when there is
-room.
+The driver writes one frame per link in each turn. ``write`` never waits. It sends directly, because handing the frame
+to a task would cost more than the send. Data that the socket does not accept is buffered up to a limit, and a per-link
+task sends it when the socket becomes writable.
 
-It runs under trio, as the node does, and under asyncio, where a client may live: all it needs of an event loop is to
-wait until a socket is readable or writable.
-
-Over TLS (``secure``) it is the same link: another object is sent to and received from, which is used like the socket.
-
-Never: wait in a write.
+A link needs only socket readiness from the event loop, so it works under both trio (nodes) and asyncio (some clients).
+After ``secure``, the same link sends and receives through a ``TlsSocket``.
 """
 
 from __future__ import annotations
@@ -43,7 +39,7 @@ WRITE_BUFFER_BYTES_MAX = 32 * 2**20
 
 
 def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
-    """How to wait until a socket is readable; trio's own way is a third of what it costs through anyio."""
+    """Return this event loop's function to wait for a readable socket. Trio's costs a third as much as anyio's."""
     try:
         is_trio = sniffio.current_async_library() == "trio"
     except sniffio.AsyncLibraryNotFoundError:
@@ -51,12 +47,12 @@ def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
     return trio.lowlevel.wait_readable if is_trio else anyio.wait_readable
 
 
-def _nobody() -> None:
-    """Nobody waits for a link to be drained."""
+def _do_nothing() -> None:
+    """Do nothing. This is the default ``on_drained`` callback."""
 
 
 class _Scratch(threading.local):
-    """Where the links of one thread receive; a large object for each receive would be mapped and unmapped each time."""
+    """A receive buffer that all links of a thread share, to avoid an mmap and munmap for each receive."""
 
     def __init__(self) -> None:
         self.received = memoryview(bytearray(RECEIVE_BYTES))
@@ -66,15 +62,15 @@ _scratch = _Scratch()
 
 
 class LinkClosed(Exception):
-    """The other end is gone, or this one has closed the link."""
+    """The connection failed or was closed by either end."""
 
 
 class Untrusted(LinkClosed):
-    """One end did not accept who the other one is, or TLS was hurt; says what to look at."""
+    """One end rejected the other's certificate, or a TLS error occurred. The message says what to check."""
 
 
 class Link:
-    """A connected, non-blocking socket that carries frames; read by one task at a time, of the thread that made it."""
+    """A non-blocking socket that carries frames. Only one task may read at a time, in the thread that created it."""
 
     def __init__(
         self,
@@ -99,18 +95,18 @@ class Link:
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
         self._budget = budget
-        self._begun_bytes = 0
+        self._partial_frame_bytes = 0
         self._has_unsent = anyio.Event()
         self._is_drained = anyio.Event()
         self._is_drained.set()
-        self.on_drained: Callable[[], None] = _nobody
-        """Called when the socket has taken all that was kept: there may be more to say."""
+        self.on_drained: Callable[[], None] = _do_nothing
+        """Called when the write buffer has been emptied, so that the owner can write more."""
         self.number = 0
-        """Its owner's name for it."""
+        """An identifier that the link's owner assigns."""
         self.principal = ANONYMOUS
-        """Who is at the other end, as far as that is proved."""
+        """The authenticated identity of the other end."""
         self.lineage = UNKNOWN
-        """Of which cluster a peer is, as it said last."""
+        """The cluster lineage that the peer last reported."""
         self.is_closed = False
         self.frames_dropped = 0
         self._bytes_sent = 0
@@ -119,7 +115,7 @@ class Link:
 
     @property
     def peer_address(self) -> str:
-        """Where the other end is, for the log."""
+        """The remote ``host:port``, for log messages."""
         return address_of(self._sock)
 
     @property
@@ -128,19 +124,19 @@ class Link:
 
     @property
     def bytes_sent(self) -> int:
-        """What the socket has taken, encrypted or not."""
+        """The number of bytes that the socket has accepted, including TLS overhead."""
         return self._bytes_sent if self._tls is None else self._tls.bytes_sent
 
     @property
     def bytes_received(self) -> int:
-        """What has come, though it may be a part of something."""
+        """The number of bytes received, including incomplete frames."""
         return self._bytes_received if self._tls is None else self._tls.bytes_received
 
     @property
     def flow(self) -> Flow:
-        """Costs a call of the system."""
-        on_the_way_bytes = 0 if self.is_closed else _unacknowledged_bytes(self._sock)
-        return Flow(self.bytes_received, self.bytes_sent - on_the_way_bytes, on_the_way_bytes + self._unsent_bytes)
+        """The received, acknowledged and unacknowledged byte counts. Reading this costs a system call."""
+        in_flight_bytes = 0 if self.is_closed else _unacknowledged_bytes(self._sock)
+        return Flow(self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self._unsent_bytes)
 
     @property
     def write_buffer_bytes_max(self) -> int:
@@ -153,7 +149,7 @@ class Link:
     # --- TLS ---
 
     async def begins_with(self, first: int) -> bool:
-        """Whether this is the first byte that comes; nothing is taken. Raises ``LinkClosed``."""
+        """Wait for the first byte, peek at it and return whether it is ``first``. May raise ``LinkClosed``."""
         while True:
             try:
                 await self._wait_readable(self._sock)
@@ -161,24 +157,22 @@ class Link:
             except BlockingIOError:
                 continue
             except (OSError, anyio.ClosedResourceError, trio.ClosedResourceError) as error:
-                raise LinkClosed("the link was closed before anything was said") from error
+                raise LinkClosed("the link was closed before any data arrived") from error
             if not data:
-                raise LinkClosed("the other end closed the link and said nothing")
+                raise LinkClosed("the other end closed the link without sending any data")
             return data[0] == first
 
     async def secure(self, credentials: Credentials, *, is_server: bool) -> bytes:
-        """Shake hands, before anything else is said: from here on all is encrypted.
+        """Perform the TLS handshake and return the other end's verified certificate.
 
-        Returns the other end's certificate, verified; whom it names is for the caller to judge, and to tell the link.
+        Call this before sending any frame. The caller must check the identity in the certificate and set ``principal``.
 
-        Parameters
-        ----------
-        is_server: whether this end was dialled.
+        Args:
+            is_server: Whether this end accepted the connection.
 
-        Raises
-        ------
-        Untrusted: one of the two does not accept the other; it has been told.
-        LinkClosed: the link ended meanwhile.
+        Raises:
+            Untrusted: One end rejected the other, and sent it a TLS alert.
+            LinkClosed: The connection closed during the handshake.
         """
         tls = TlsSocket(self._sock, credentials.context(is_server=is_server), is_server=is_server)
         try:
@@ -192,42 +186,42 @@ class Link:
         except TlsError as error:
             raise Untrusted(str(error)) from error
         except (OSError, anyio.ClosedResourceError, trio.ClosedResourceError) as error:
-            raise LinkClosed(f"the link failed within the handshake: {error}") from error
+            raise LinkClosed(f"the link failed during the TLS handshake: {error}") from error
         self._tls, self._send, self._receive_into = tls, tls.send, tls.recv_into
         return tls.certificate
 
     # --- writing ---
 
     def give_up_after(self, seconds: float) -> None:
-        """Let the kernel end this link when what was sent is not acknowledged for so long, where it can do that."""
+        """Set TCP_USER_TIMEOUT, if supported, so that data left unacknowledged for ``seconds`` closes the link."""
         option = getattr(socket, "TCP_USER_TIMEOUT", None)
         if option is not None and self._sock.family in (socket.AF_INET, socket.AF_INET6):
             with suppress(OSError):  # closed meanwhile
                 self._sock.setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
 
     def expect(self, kinds: frozenset[Kind], payload_bytes_max: int) -> None:
-        """From here on (the greeting is over) these kinds of frames come."""
+        """Set the accepted frame kinds and the payload size limit for use after the handshake."""
         self._splitter.expect(kinds, payload_bytes_max)
 
     def leave_budget(self) -> None:
-        """From here on what is kept is counted by its own limits alone: the other end is no stranger."""
+        """Exempt this link from the shared memory budget, because the other end is trusted. Its own limits remain."""
         if self._budget is not None:
             self._budget.forget(self)
             self._budget = None
 
-    def _tell_budget(self) -> None:
+    def _update_budget(self) -> None:
         if self._budget is not None:
-            self._budget.hold(self, self._begun_bytes + self._unsent_bytes)
+            self._budget.hold(self, self._partial_frame_bytes + self._unsent_bytes)
 
     def write(self, frame: bytes) -> bool:
-        """Send a frame, or keep it until the socket takes it; False if it was dropped because too much is kept."""
+        """Send or buffer a frame without waiting. Return False if the link is closed or the write buffer is full."""
         if self.is_closed:
             return False
         if self._unsent:
             if self._unsent_bytes + len(frame) > self._write_buffer_bytes_max:
                 self.frames_dropped += 1
                 return False
-            self._keep(frame)
+            self._buffer(frame)
             return not self.is_closed
         try:
             sent = self._send(frame)
@@ -239,18 +233,18 @@ class Link:
         self._bytes_sent += sent
         if sent < len(frame):
             self._is_drained = anyio.Event()
-            self._keep(_rest(memoryview(frame), sent))
+            self._buffer(_rest(memoryview(frame), sent))
             self._has_unsent.set()
         return not self.is_closed
 
-    def _keep(self, data: bytes | memoryview) -> None:
-        """The link may be closed for it."""
+    def _buffer(self, data: bytes | memoryview) -> None:
+        """Append ``data`` to the write buffer. The memory budget may close this link as a result."""
         self._unsent.append(data)
         self._unsent_bytes += len(data)
-        self._tell_budget()
+        self._update_budget()
 
     async def drain_forever(self) -> None:
-        """Send what ``write`` had to keep; the link's owner runs it in a nursery beside the reader."""
+        """Send buffered data until the link closes. The link's owner runs this as a task next to the reader."""
         while not self.is_closed:
             await self._has_unsent.wait()
             try:
@@ -263,7 +257,7 @@ class Link:
             self.on_drained()
 
     async def flush(self) -> None:
-        """Send what ``write`` had to keep, where nobody runs ``drain_forever``. Raises ``LinkClosed``."""
+        """Send all buffered data, for links without a ``drain_forever`` task. May raise ``LinkClosed``."""
         try:
             await self._drain()
         except (OSError, anyio.ClosedResourceError, trio.ClosedResourceError) as error:
@@ -274,7 +268,7 @@ class Link:
             await anyio.wait_writable(self._sock)
             if self.is_closed:
                 return
-            piece = self._take_piece()
+            piece = self._take_chunk()
             try:
                 sent = self._send(piece)
             except BlockingIOError:
@@ -283,10 +277,10 @@ class Link:
                 self._unsent.appendleft(_rest(piece, sent))
             self._bytes_sent += sent
             self._unsent_bytes -= sent
-            self._tell_budget()
+            self._update_budget()
 
-    def _take_piece(self) -> memoryview:
-        """Small frames together, a large one as it is: what is kept must not be copied again with every send."""
+    def _take_chunk(self) -> memoryview:
+        """Remove the next chunk to send from the buffer. Small frames are joined, and large ones are not copied."""
         piece = self._unsent.popleft()
         if len(piece) >= SEND_BYTES or not self._unsent:
             return memoryview(piece)
@@ -296,16 +290,15 @@ class Link:
         return memoryview(joined)
 
     async def wait_drained(self) -> None:
-        """Until everything written has been handed to the socket: how a slow reader is made to wait for its answers."""
+        """Wait until the write buffer is empty. Callers use this to apply backpressure to a slow reader."""
         await self._is_drained.wait()
 
     async def receive(self) -> Sequence[tuple[Kind, bytes]]:
-        """The next whole frames, at least one.
+        """Wait for at least one complete frame, and return all complete frames.
 
-        Raises
-        ------
-        LinkClosed: the link ended between two frames or inside one.
-        FrameError: what came is no frame.
+        Raises:
+            LinkClosed: The connection closed, between frames or in the middle of one.
+            FrameError: The received bytes are not a valid frame.
         """
         while True:
             frames = await self.receive_some()
@@ -313,7 +306,7 @@ class Link:
                 return frames
 
     async def receive_some(self) -> Sequence[tuple[Kind, bytes]]:
-        """Whatever comes next, maybe only a part of a frame; raises what ``receive`` raises."""
+        """Wait for data and return the frames that it completes, possibly none. Raises as ``receive`` does."""
         while True:
             if self.is_closed:
                 raise LinkClosed("this end closed the link")
@@ -332,18 +325,18 @@ class Link:
                 raise LinkClosed("the other end closed the link")
             self._bytes_received += count
             frames = self._splitter.feed(self._received[:count])
-            if self._begun_bytes or self._splitter.is_inside_frame:
-                self._begun_bytes = self._splitter.held_bytes
-                self._tell_budget()
+            if self._partial_frame_bytes or self._splitter.is_inside_frame:
+                self._partial_frame_bytes = self._splitter.held_bytes
+                self._update_budget()
             return frames
 
     def close(self) -> None:
-        """Close at once; what was kept is lost."""
+        """Close the connection immediately and discard buffered data."""
         if self.is_closed:
             return
         self.is_closed = True
         self._unsent.clear()
-        self._unsent_bytes = self._begun_bytes = 0
+        self._unsent_bytes = self._partial_frame_bytes = 0
         self._splitter.forget()
         if self._budget is not None:
             self._budget.forget(self)
@@ -355,19 +348,19 @@ class Link:
         self._is_drained.set()
 
     def on_forked(self) -> None:
-        """The other end hears nothing of the child: neither that it is there, nor that it keeps the link open."""
+        """Close a forked child's copy of the socket silently, so that the child does not hold the link open."""
         self.is_closed = True
         close_descriptor(self._sock.detach())
 
 
 def _rest(piece: memoryview, sent: int) -> memoryview:
-    """What is left to send: without a copy, unless that would keep much more in memory than is left."""
+    """Return the unsent part of ``piece``. Copy it only if a view would keep a much larger buffer alive."""
     rest = piece[sent:]
     return memoryview(bytes(rest)) if 2 * len(rest) < memoryview(piece.obj).nbytes else rest
 
 
 def _unacknowledged_bytes(sock: socket.socket) -> int:
-    """What a socket has taken and the other end's machine has not acknowledged; 0 where the system does not say."""
+    """Return the number of sent bytes that the remote host has not acknowledged, or 0 if the OS cannot report it."""
     count = bytearray(4)
     with suppress(OSError):
         fcntl.ioctl(sock, termios.TIOCOUTQ, count)
@@ -375,7 +368,7 @@ def _unacknowledged_bytes(sock: socket.socket) -> int:
 
 
 def address_of(sock: socket.socket) -> str:
-    """Where the other end of a socket is, for the log."""
+    """Return the remote ``host:port`` of a socket for log messages, or "unknown"."""
     try:
         host, port, *_ = sock.getpeername()
     except (OSError, ValueError):

@@ -1,12 +1,10 @@
-"""What is kept in memory for many links together: frames that have begun, and what was said and is not taken yet.
+"""A shared memory limit for the incomplete incoming frames and the unsent data of many links.
 
-Each link has limits of its own, and a thousand links a thousand times as much; so all of them share one budget. Where
-it is used up the link for which most is kept goes, whatever it did: whoever is behind it comes again and asks again.
-A link that takes nothing while more than half of it is used goes too, since others wait for what it holds.
+Per-link limits alone would let total memory grow with the number of links. When the budget is exceeded, the link that
+holds the most memory is closed, and its client must reconnect and retry. While more than half of the budget is in use,
+links that make no progress are closed too.
 
-Nothing is counted of frames that come whole and of what a socket takes at once.
-
-Never: work per frame that is neither late nor unfinished.
+Frames that arrive whole and writes that the socket accepts immediately are not counted, so they cost nothing here.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ import attrs
 
 
 class Holder(Protocol):
-    """A link, as its budget sees it."""
+    """The interface that a ``Budget`` needs from a link."""
 
     @property
     def bytes_sent(self) -> int: ...
@@ -33,11 +31,11 @@ class Holder(Protocol):
 class _Share:
     held_bytes: int = 0
     moved_bytes: int = -1
-    """What had passed over the link when it was last looked at."""
+    """The link's total of sent and received bytes at the previous progress check."""
 
 
 class Budget:
-    """Shared by the links of one node that anybody may open."""
+    """The memory budget that all untrusted links of one node share."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -50,7 +48,7 @@ class Budget:
         return self.held_bytes > self._bytes_max // 2
 
     def hold(self, link: Holder, held_bytes: int) -> None:
-        """So much is kept for a link, and no longer what was before; it may be the one that goes for it."""
+        """Set the memory that ``link`` holds. Over the limit, close the largest holders, which may include ``link``."""
         share = self._shares.get(link)
         if share is None:
             if not held_bytes:
@@ -60,17 +58,17 @@ class Budget:
         share.held_bytes = held_bytes
         if not held_bytes:
             del self._shares[link]
-        while self.held_bytes > self._bytes_max and len(self._shares) > 1:  # a lone one has its own limits
+        while self.held_bytes > self._bytes_max and len(self._shares) > 1:  # a sole link has its own limits
             self._close(max(self._shares, key=lambda other: self._shares[other].held_bytes))
 
     def forget(self, link: Holder) -> None:
-        """It is closed."""
+        """Stop accounting for ``link``."""
         share = self._shares.pop(link, None)
         if share is not None:
             self.held_bytes -= share.held_bytes
 
     def look(self) -> None:
-        """Now and then: close what stands still while others lack room."""
+        """Close links without progress if over half of the budget is in use. Call this periodically."""
         if self.is_tight:
             for link in list(self._standing()):
                 self._close(link)

@@ -1,10 +1,8 @@
-"""What names stand for: looked up apart from whoever dials, one lookup a name at a time.
+"""DNS resolution in background threads, with a cache and at most one lookup per name at a time.
 
-The system's resolver may take ten seconds, or hang, and nobody can make it stop. So it is asked in a thread that
-nothing waits for: neither a dial that has given up, nor the end of the program. Whoever dials meanwhile goes by what
-the name stood for last; a new answer replaces that, no answer does not.
-
-Never: connect; ask the resolver about a number.
+``getaddrinfo`` can take ten seconds or hang, and cannot be cancelled. It therefore runs in a daemon thread, which
+delays neither a cancelled connect nor process exit. While a lookup is slow, callers use the cached addresses. A
+successful lookup replaces them, and a failed one does not. IP addresses are never sent to the resolver.
 """
 
 from __future__ import annotations
@@ -23,106 +21,104 @@ import trio
 from replog.process.fork import own
 
 FRESH_S: Final = 0.25
-"""So long a new answer is waited for where an older one is known."""
+"""How long to wait for a new DNS answer when the name is already cached."""
 NAMES_MAX: Final = 1_000
-"""Names kept; nodes tell some of them."""
+"""The size limit of the cache. It is needed because remote nodes supply some of the names."""
 
 
 class Address(NamedTuple):
-    """One address of a host; ``zone`` is the network interface of one that is local to a link."""
+    """One IP address of a host. ``zone`` is the interface index of a link-local IPv6 address."""
 
     family: socket.AddressFamily
     ip: str
     zone: int = 0
 
     def at(self, port: int) -> tuple[str, int] | tuple[str, int, int, int]:
-        """As a socket of its family wants it."""
+        """Return the socket address for ``port`` in the format of this address family."""
         return (self.ip, port) if self.family is socket.AF_INET else (self.ip, port, 0, self.zone)
 
 
 class UnknownHost(OSError):
-    """No host has this name, or nobody can be asked at the moment; the text says which."""
+    """The host name does not exist, or DNS is temporarily unavailable. The message says which."""
 
 
 def look_up(host: str) -> list[Address]:
-    """Ask the system; waits as long as that takes.
-
-    Raises ``UnknownHost``.
-    """
+    """Resolve ``host`` with ``getaddrinfo``, blocking without a timeout. Raise ``UnknownHost`` on failure."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise UnknownHost(why_unknown(error)) from error
-    places = [Address(family, str(where[0]), int(where[3]) if len(where) > 3 else 0) for family, *_, where in found]
-    if not places:
+    addresses = [Address(family, str(where[0]), int(where[3]) if len(where) > 3 else 0) for family, *_, where in found]
+    if not addresses:
         raise UnknownHost("unknown host")
-    return list(dict.fromkeys(places))
+    return list(dict.fromkeys(addresses))
 
 
 def is_passing(error: BaseException) -> bool:
-    """Whether the resolver may answer later what it did not answer now."""
+    """Return whether a DNS error is temporary."""
     return isinstance(error, socket.gaierror) and error.errno in (socket.EAI_AGAIN, socket.EAI_SYSTEM)
 
 
 def why_unknown(error: BaseException) -> str:
-    """What a lookup's failure means, in a few words."""
+    """Return a short description of a DNS error."""
     if is_passing(error):
         return f"its name can't be looked up at the moment ({str(getattr(error, 'strerror', error)).lower()})"
     return "unknown host"
 
 
 class Names:
-    """All names of one process; any thread and any event loop may ask."""
+    """The process-wide DNS cache. It can be used from any thread and any event loop."""
 
     def __init__(self) -> None:
         self._known: dict[str, list[Address]] = {}
-        """In the order in which to try them."""
+        """The cached addresses of each name, in the order in which to try them."""
         self.on_forked()
         own(self)
 
     def on_forked(self) -> None:
-        """A forked child has none of its parent's threads."""
+        """Reset the lock and the pending lookups, because a forked child has none of its parent's threads."""
         self._lock = threading.Lock()
-        self._under_way: dict[str, _Lookup] = {}
+        self._in_flight: dict[str, _Lookup] = {}
 
     async def addresses_of(self, host: str) -> list[Address]:
-        """Where to try, in order; the caller bounds how long that may take.
+        """Return the addresses of ``host`` in the order in which to try them. The caller must apply a timeout.
 
-        Raises ``UnknownHost`` if nothing is known of the name, now or before.
+        Raises:
+            UnknownHost: The lookup failed and the name is not cached.
         """
-        number = _number(host)
-        if number is not None:
-            return [number]
+        literal = _parse_ip(host)
+        if literal is not None:
+            return [literal]
         if host not in self._known:
-            await self._fresh(host)
+            await self._refresh(host)
         else:
             with suppress(UnknownHost), anyio.move_on_after(FRESH_S):
-                await self._fresh(host)
+                await self._refresh(host)
         return list(self._known[host])
 
     def known_of(self, host: str) -> list[Address]:
-        """What a number is, and what a name stood for when it was looked up last; nothing is asked."""
+        """Return the cached addresses of ``host``, or ``host`` itself if it is an IP address, without a DNS lookup."""
         with suppress(UnknownHost):
-            number = _number(host)
-            return [number] if number is not None else list(self._known.get(host, ()))
+            literal = _parse_ip(host)
+            return [literal] if literal is not None else list(self._known.get(host, ()))
         return []
 
     def count(self, host: str) -> int:
-        """How many addresses the name is known to stand for."""
+        """Return the number of cached addresses of ``host``."""
         return len(self._known.get(host, ()))
 
     def is_unanswered(self, host: str) -> bool:
-        """Whether nothing is known of the name yet, and somebody looks."""
-        return host in self._under_way and host not in self._known
+        """Return whether ``host`` is not cached and a lookup for it is in flight."""
+        return host in self._in_flight and host not in self._known
 
     def put_first(self, host: str, sock: socket.socket) -> None:
-        """Whoever was sought has greeted over this socket."""
-        with suppress(OSError):  # it is closed again
+        """Move the remote address of ``sock`` to the front of the list for ``host``, after a successful handshake."""
+        with suppress(OSError):  # the socket has been closed
             ip, _port, *rest = sock.getpeername()
             self._move(host, Address(sock.family, ip, rest[1] if rest else 0), 0)
 
     def put_last(self, host: str, address: Address) -> None:
-        """It is being tried: whoever tries next begins with another one, unless somebody greets at this one."""
+        """Move an address that is being tried to the end of the list, so that the next attempt starts elsewhere."""
         self._move(host, address, len(self._known.get(host, ())))
 
     def _move(self, host: str, address: Address, place: int) -> None:
@@ -132,14 +128,14 @@ class Names:
                 known.remove(address)
                 known.insert(place, address)
 
-    async def _fresh(self, host: str) -> None:
-        """Wait for the lookup that is under way, or for a new one. Raises ``UnknownHost``."""
+    async def _refresh(self, host: str) -> None:
+        """Wait for the lookup in flight, starting one if necessary. Raise ``UnknownHost`` if it fails."""
         is_over = anyio.Event()
         wake = _waker(is_over)
         with self._lock:
-            lookup = self._under_way.get(host)
+            lookup = self._in_flight.get(host)
             if lookup is None:
-                lookup = self._under_way[host] = _Lookup()
+                lookup = self._in_flight[host] = _Lookup()
                 self._begin(host, lookup)
             lookup.waiting.append(wake)
         try:
@@ -153,8 +149,8 @@ class Names:
     def _begin(self, host: str, lookup: _Lookup) -> None:
         try:
             threading.Thread(target=self._run, args=(host, lookup), name=f"look up {host}", daemon=True).start()
-        except RuntimeError as error:  # no thread to be had
-            del self._under_way[host]
+        except RuntimeError as error:  # the process cannot start another thread
+            del self._in_flight[host]
             raise UnknownHost(f"its name can't be looked up at the moment ({error})") from error
 
     def _run(self, host: str, lookup: _Lookup) -> None:
@@ -170,28 +166,28 @@ class Names:
                 self._known[host] = new + [address for address in before if address in found]
                 while len(self._known) > NAMES_MAX:
                     del self._known[next(iter(self._known))]
-            if self._under_way.get(host) is lookup:
-                del self._under_way[host]
+            if self._in_flight.get(host) is lookup:
+                del self._in_flight[host]
             waiting = tuple(lookup.waiting)
         for wake in waiting:
             wake()
 
 
 class _Lookup:
-    """One question to the resolver, and who waits for it."""
+    """One DNS lookup in flight, with callbacks for the tasks that wait for it."""
 
     def __init__(self) -> None:
         self.waiting: list[Callable[[], None]] = []
         self.failure: UnknownHost | None = None
 
 
-def _number(host: str) -> Address | None:
-    """The address that ``host`` is already, or None if it is a name. Raises ``UnknownHost`` for a zone that is none."""
+def _parse_ip(host: str) -> Address | None:
+    """Parse ``host`` as an IP address, or return None for a name. Raise ``UnknownHost`` for an unknown IPv6 zone."""
     try:
-        number = ipaddress.ip_address(host)
+        literal = ipaddress.ip_address(host)
     except ValueError:
         return None
-    if isinstance(number, ipaddress.IPv4Address):
+    if isinstance(literal, ipaddress.IPv4Address):
         return Address(socket.AF_INET, host)
     ip, _, zone = host.partition("%")
     try:
@@ -203,7 +199,7 @@ def _number(host: str) -> Address | None:
 
 
 def _waker(event: anyio.Event) -> Callable[[], None]:
-    """Sets an event of this loop from another thread; a loop that is over needs nothing."""
+    """Return a thread-safe function that sets ``event``. It does nothing if the event loop has already ended."""
     soon: Callable[[Callable[[], None]], object]
     if sniffio.current_async_library() == "trio":
         soon = trio.lowlevel.current_trio_token().run_sync_soon

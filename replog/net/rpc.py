@@ -1,9 +1,7 @@
-"""Puts one question to one node over a connection of its own, and says in words why there was no answer.
+"""Sends one request to one node over a dedicated connection, and describes any failure.
 
-Commands that look after a cluster speak to nodes one by one, not through the client that looks for the leader: a node
-that hangs must cost its own row in a table and nothing else.
-
-Never: look for the leader.
+Administrative commands use this instead of the leader-seeking client, so that one hung node affects only its own
+result.
 """
 
 from __future__ import annotations
@@ -29,15 +27,14 @@ Reply = TypeVar("Reply", bound=NodeMessage)
 
 @attrs.frozen(kw_only=True)
 class Answer(Generic[Reply]):
-    """What came of a question.
+    """The result of a request to one node.
 
-    Parameters
-    ----------
-    welcome: who answered the connection, if anybody did.
-    reply: the answer itself, or None.
-    problem: why there is none, in a few words; empty if there is one.
-    code: of a refused question, as in ``RequestRefused``; empty if that was not refused.
-    is_refusal: somebody is there, and there is no answer because one end does not accept the other, or the question.
+    Attributes:
+        welcome: The node's handshake reply, or None if the handshake did not complete.
+        reply: The reply to the request, or None.
+        problem: A short reason why there is no reply, or "" if there is one.
+        code: The ``RequestRefused`` code if the request was refused, otherwise "".
+        is_refusal: Whether the node was reachable, but one end rejected the other or the node refused the request.
     """
 
     address: str
@@ -56,59 +53,58 @@ async def ask(
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
 ) -> Answer[Reply]:
-    """Ask the node at ``address`` one question; the first message of a wanted kind is the answer.
+    """Send one request to the node at ``address`` and return the first reply of a ``wanted`` type.
 
-    Never raises for what the network or a node does; an address that can't be may have been told by one.
+    Network and node failures are reported in the result and are not raised. So is a malformed address, because a node
+    may have supplied it.
 
-    Parameters
-    ----------
-    cluster: a node of another one refuses; empty: whoever is there is asked.
+    Args:
+        cluster: The expected cluster id. A node of another cluster refuses the request. Empty accepts any cluster.
 
-    Raises
-    ------
-    ConfigError: what ``tls`` names can't be used.
+    Raises:
+        ConfigError: The TLS files cannot be used.
     """
-    visit = _Visit(credentials_of(tls), cluster)
+    connection = _OneShotConnection(credentials_of(tls), cluster)
     reply: Reply | None = None
     problem, is_refusal = "", False
     host = ""
     try:
         host, port = told_address(address)
         with anyio.fail_after(timeout_s):
-            reply = await visit.ask(host, port, question, wanted)
+            reply = await connection.ask(host, port, question, wanted)
     except TimeoutError as error:
-        on_the_way = STILL_LOOKING if NAMES.is_unanswered(host) else in_words(error)
-        problem = HANGS if visit.is_connected else on_the_way
+        connect_problem = STILL_LOOKING if NAMES.is_unanswered(host) else in_words(error)
+        problem = HANGS if connection.is_connected else connect_problem
     except (OSError, LinkClosed, FrameError) as error:
         problem, is_refusal = in_words(error), isinstance(error, Untrusted)
     finally:
-        if visit.link is not None:
-            visit.link.close()
-    if visit.welcome is not None and visit.welcome.refusal:
-        problem, is_refusal = visit.welcome.refusal, True
-    if visit.refusal is not None:
-        problem, is_refusal = visit.refusal.reason, True
-    code = visit.refusal.code if visit.refusal else ""
+        if connection.link is not None:
+            connection.link.close()
+    if connection.welcome is not None and connection.welcome.refusal:
+        problem, is_refusal = connection.welcome.refusal, True
+    if connection.refusal is not None:
+        problem, is_refusal = connection.refusal.reason, True
+    code = connection.refusal.code if connection.refusal else ""
     return Answer(
-        address=address, welcome=visit.welcome, reply=reply, problem=problem, code=code, is_refusal=is_refusal
+        address=address, welcome=connection.welcome, reply=reply, problem=problem, code=code, is_refusal=is_refusal
     )
 
 
-class _Visit:
-    """One connection: greets, asks, waits for the reply that belongs to the question."""
+class _OneShotConnection:
+    """A one-shot connection that performs the handshake, sends one request and waits for its reply."""
 
     def __init__(self, credentials: Credentials | None, cluster: bytes) -> None:
         self._credentials = credentials
         self._cluster = cluster
         self.is_connected = False
-        """Whether the machine took the connection; a process that hangs lets it."""
+        """Whether the TCP connection was established. The kernel accepts connections even for a hung process."""
         self.welcome: Welcome | None = None
         self.link: Link | None = None
         self.refusal: RequestRefused | QueryRefused | None = None
 
     async def ask(self, host: str, port: int, question: ClientMessage, wanted: tuple[type[Reply], ...]) -> Reply | None:
-        """The reply, or None if the node refused the connection or the question."""
-        self.link, self.welcome = await self._greet(host, port)
+        """Send the request and return its reply, or None if the node refused the connection or the request."""
+        self.link, self.welcome = await self._handshake(host, port)
         if self.welcome.refusal:
             return None
         frame = encode_frame(Kind.CLIENT, [question])
@@ -124,12 +120,12 @@ class _Visit:
                         return message
                     if isinstance(message, RequestRefused | QueryRefused):
                         if message.code == Refusal.NOT_LEADER.value and NotLeader in wanted:
-                            continue  # who does is said behind it
+                            continue  # a NotLeader message with the leader's address follows
                         self.refusal = message
                         return None
 
-    async def _greet(self, host: str, port: int) -> tuple[Link, Welcome]:
-        """At one of the name's addresses after the other: at the first there may be a tunnel with nobody behind it."""
+    async def _handshake(self, host: str, port: int) -> tuple[Link, Welcome]:
+        """Try the handshake at each address of ``host`` in turn, since one may be a tunnel with no node behind it."""
         tried = 0
         while True:
             sock = await connected_socket(host, port)
@@ -149,9 +145,9 @@ class _Visit:
 
 
 def _too_large(frame_bytes: int, bytes_max: int) -> RequestRefused:
-    """What the node would answer by ending the connection."""
+    """Return a local refusal for an oversized request, which the node would answer by closing the connection."""
     reason = (
-        f"a question of {frame_bytes:,} bytes is above the limit of {bytes_max:,}; make it shorter, or raise "
+        f"a request of {frame_bytes:,} bytes is above the limit of {bytes_max:,}; make it smaller, or raise "
         "command_bytes_max and batch_bytes_max on every node"
     )
     return RequestRefused(0, TOO_LARGE, reason)

@@ -1,1 +1,1 @@
-"""What is said over links, as messages and as bytes."""
+"""Message types and framing for the network protocol. This package performs no I/O."""

@@ -1,48 +1,44 @@
-"""What an address is: ``host:port``, or ``[ipv6]:port``. Settings, commands and the client read it here.
-
-Never: look a name up.
-"""
+"""Parses and validates ``host:port`` and ``[ipv6]:port`` addresses, without DNS lookups."""
 
 from __future__ import annotations
 
 import ipaddress
 
 PORT_MAX = 2**16 - 1
-_EVERYWHERE = ("0.0.0.0", "::")
+_WILDCARD_HOSTS = ("0.0.0.0", "::")
 _IPV6_CHARACTERS = frozenset("0123456789abcdefABCDEF:.")
 
 
 def check_address(address: str) -> str:
-    """Return ``address``, as exactly a ``str``: others are told it, and no encoder takes a subclass.
+    """Validate ``address`` and return it as a plain ``str``, because the wire encoders reject subclasses.
 
-    Raises
-    ------
-    ValueError: it does not read ``host:port`` or ``[ipv6]:port``, or no host can have that name; the text says which.
+    Raises:
+        ValueError: The address is not ``host:port`` or ``[ipv6]:port``, or the host name is invalid.
     """
     split_address(address)
     return str.__str__(address)
 
 
 def check_member_address(address: str) -> str:
-    """The same for where others reach a member: 0.0.0.0 is every address of a machine, so each would reach itself.
+    """Validate a member's advertised address, like ``check_address``.
 
-    Raises ``ValueError``.
+    Raises:
+        ValueError: The address is invalid, or is a wildcard such as 0.0.0.0, at which each node would reach itself.
     """
     host, port = split_address(address)
-    if host in _EVERYWHERE:
+    if host in _WILDCARD_HOSTS:
         raise ValueError(
-            f"{address!r} is where a node listens (bind), and nobody reaches it there; write an address that its "
-            f"machine has for the others, like 10.0.0.1:{port}."
+            f"{address!r} is a wildcard bind address, which other hosts cannot connect to. Use an address at which "
+            f"they can reach the node, like 10.0.0.1:{port}."
         )
     return check_address(address)
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port as a socket wants them: without brackets, and in ASCII, so that looking it up can only fail.
+    """Return the host and port of ``address``. The host is ASCII and has no brackets, ready for a DNS lookup.
 
-    Raises
-    ------
-    ValueError: as ``check_address`` does.
+    Raises:
+        ValueError: The address is not ``host:port`` or ``[ipv6]:port``, or the host name is invalid.
     """
     if "://" in address:
         raise ValueError(f"{address!r:.300} is a URL; write its host and port alone, like 127.0.0.1:7101.")
@@ -51,36 +47,35 @@ def split_address(address: str) -> tuple[str, int]:
     if ":" in host and not is_bracketed:
         if set(host.partition("%")[0]) <= _IPV6_CHARACTERS:
             raise ValueError(f"{address!r:.300}: write an IPv6 address in brackets, like [::1]:7101.")
-        raise ValueError(f"{address!r:.300} is more than one host:port; write a comma between, like a:7101,b:7101.")
+        raise ValueError(f"{address!r:.300} is more than one host:port; separate them with commas, like a:7101,b:7101.")
     is_port = port.isascii() and port.isdigit() and len(port) <= len(str(PORT_MAX)) and 0 < int(port) <= PORT_MAX
     if not host or not is_port:
-        raise ValueError(f"{address!r:.300} is no host:port, like 127.0.0.1:7101; ports are 1 to {PORT_MAX}.")
+        raise ValueError(f"{address!r:.300} is not host:port, like 127.0.0.1:7101; ports are 1 to {PORT_MAX}.")
     try:
         return (_ipv6(host[1:-1]) if is_bracketed else _ascii(host)), int(port)
     except ValueError as error:
-        why = error.__cause__ or error  # the codec of names wraps the cause
-        raise ValueError(
-            f"{address!r:.300}: no host has this name ({why}); type it anew, like 127.0.0.1:7101."
-        ) from None
+        why = error.__cause__ or error  # the idna codec wraps the original error
+        raise ValueError(f"{address!r:.300}: invalid host name ({why}). Use an address like 127.0.0.1:7101.") from None
 
 
 def _ipv6(text: str) -> str:
     found = ipaddress.IPv6Address(text)
     if found.is_link_local and not found.scope_id:
-        raise ValueError("a link-local address names its interface, as in fe80::1%eth0")
+        raise ValueError("a link-local address must name its interface, as in fe80::1%eth0")
     return str(found)
 
 
 def _ascii(host: str) -> str:
-    """The name as it is looked up; other letters by IDNA 2008, the standard that trio and anyio follow.
+    """Return ``host`` in ASCII, encoding other characters with IDNA 2008 as trio and anyio do.
 
-    A name that ends in a number is an IPv4 address: a lookup would take 10.1 for 10.0.0.1, and 010.0.0.1 for 8.0.0.1.
+    A name that ends in a number must be a strict IPv4 address. The resolver would otherwise read 10.1 as 10.0.0.1, and
+    010.0.0.1 as 8.0.0.1.
     """
     if any(character.isspace() or not character.isprintable() for character in host):
-        raise ValueError("blanks and invisible characters are in no name")
-    odd = "".join(character for character in host if character.isascii() and not character.isalnum())
-    if odd.strip("-._"):
-        raise ValueError(f"{odd.strip('-._')[0]!r} is in no name")
+        raise ValueError("blanks and invisible characters are not allowed")
+    punctuation = "".join(character for character in host if character.isascii() and not character.isalnum())
+    if punctuation.strip("-._"):
+        raise ValueError(f"{punctuation.strip('-._')[0]!r} is not allowed")
     if host.isascii() and host.rpartition(".")[2].isdigit():
         return str(ipaddress.IPv4Address(host))
     if host.isascii():

@@ -1,9 +1,7 @@
-"""What clients and nodes say to one another.
+"""The messages between clients and nodes.
 
-Frames between client and node are one ``ClientMessage`` or ``NodeMessage`` each. A node tells a client's frame
-from a peer's by the hello that opened the link.
-
-Never: trust a length before checking it.
+A frame carries a list of ``ClientMessage`` or of ``NodeMessage``. The struct tags and the field order are part of the
+wire format.
 """
 
 from __future__ import annotations
@@ -27,32 +25,31 @@ from replog.paxos.membership import Member
 from replog.paxos.messages import Name
 
 REQUESTS_MAX = 65_536
-"""Reads in one message."""
+"""The most reads in one message."""
 TRACE_LENGTH = 55
-"""Of a ``traceparent``."""
+"""The length of a W3C ``traceparent`` value."""
 MEMBERS_MAX = 64
-"""Voters, or learners, in one change; a cluster has a few."""
+"""The most voters, and the most learners, in one membership change request."""
 NO_STATE = "no_state"
-"""Code of a refusal: a witness was asked for what only a state can answer."""
+"""The refusal code for a request that needs the state machine's data but was sent to a witness."""
 NOT_ALLOWED = "not_allowed"
-"""The code of every refusal to who lacks a role."""
+"""The refusal code for a client that lacks the required role."""
 REPLACED = "replaced"
-"""Code of a refusal: what was asked for had another cluster, whose place this one has taken."""
+"""The refusal code for a request that refers to the cluster which this restored cluster has replaced."""
 TOO_LARGE = "too_large"
-"""The code of a question that is not even sent, since it is above what the node takes."""
+"""The refusal code for a request that was not sent because it exceeds the node's size limit."""
 
 # --- client to node ---------------------------------------------------------------------------------------
 
 
 class Submit(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
-    """One submission, already encoded.
+    """Asks the leader to append one encoded submission to the log.
 
-    Parameters
-    ----------
-    session: comes back in a refusal (0: of what stands before or behind a session's commands).
-    secret: whose key the submission names; never printed, logged or proposed.
-    is_timed: from here on the leader says where the time of this session's commands went (``SlotTiming``).
-    trace: a trace that one of the commands is part of, as the W3C writes it (``traceparent``); of timed ones alone.
+    Attributes:
+        session: The session number, echoed in a refusal. It is 0 for submissions that open or close a session.
+        secret: Proves ownership of the session key in the submission. It is never printed, logged or replicated.
+        is_timed: Whether the leader should send ``SlotTiming`` for this session's commands from now on.
+        trace: The W3C ``traceparent`` of one of the commands. It is used only with ``is_timed``.
     """
 
     session: int
@@ -69,10 +66,11 @@ class Submit(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
 
 
 class Query(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
-    """Reads that wait together; ``requests[i]`` has id ``first_id + i``.
+    """A batch of reads, in which ``requests[i]`` has the id ``first_id + i``.
 
-    ``is_stale``: answer at once from this node; otherwise linearizable (leader only). Without ``requests`` the answer
-    says ``applied_through`` alone, and the state machine is not asked.
+    With ``is_stale``, any node answers immediately from its local state. Otherwise the reads are linearizable and only
+    the leader answers. If ``requests`` is empty, the reply carries only ``applied_through`` and the state machine is
+    not called.
     """
 
     first_id: int
@@ -81,9 +79,9 @@ class Query(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
 
 
 class Follow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=22):
-    """Send chosen slots from ``from_slot`` on, as they are applied; ``credit`` slots may be under way.
+    """Subscribes to the log: the node sends chosen slots from ``from_slot`` onwards as it applies them.
 
-    Repeating it raises the credit.
+    ``credit`` is the number of slots that the node may send. Each further Follow message adds to the credit.
     """
 
     from_slot: int
@@ -91,17 +89,16 @@ class Follow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=22):
 
 
 STATUS_PARTS = ("history", "debug", "memory")
-"""What a node tells of itself beside its ``NodeStatus``; ``wire.status``."""
+"""The additional reports that ``StatusRequest.part`` can select, besides ``wire.status.NodeStatus``."""
 
 
 class StatusRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=23):
-    """Asks a node about itself.
+    """Requests a node's status.
 
-    Parameters
-    ----------
-    part: empty: its ``NodeStatus``. ``history`` and ``debug``: more than is asked for every second (``wire.status``);
-        ``memory``: what it had heard of the others, and of its status no more, for a node whose own memory is in doubt
-        (P9). A node of an earlier release answers with its ``NodeStatus``.
+    Attributes:
+        part: Selects the report. Empty selects ``NodeStatus``. ``history`` and ``debug`` add details that are too large
+            for frequent polling. ``memory`` returns only the node's records of its peers, for a peer that suspects a
+            rollback of its own disk (P9). Older releases always return ``NodeStatus``.
     """
 
     request: int
@@ -109,20 +106,19 @@ class StatusRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class TransferRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=24):
-    """Asks the leader to hand over to ``target`` (0: to whoever is most up to date)."""
+    """Asks the leader to transfer leadership to ``target``, or to the most up-to-date voter if that is 0."""
 
     request: int
     target: int
 
 
 class ChangeMembersRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=26):
-    """Asks the leader for other members, all of them from the change on; see ``Replica.change_members``.
+    """Asks the leader to change the membership to the given complete sets. See ``Replica.change_members``.
 
-    Parameters
-    ----------
-    if_version: the version that the asker has seen; 0: whichever is in force.
-    described: addresses and incarnations that are new.
-    is_dry_run: only whether it would be refused.
+    Attributes:
+        if_version: The membership version that the change requires (compare-and-set), or 0 for any version.
+        described: New addresses and incarnations of members.
+        is_dry_run: Whether to only check that the change would be accepted.
     """
 
     request: int
@@ -134,14 +130,13 @@ class ChangeMembersRequest(msgspec.Struct, array_like=True, frozen=True, gc=Fals
 
 
 class FetchState(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=28):
-    """Asks any node for a piece of its state, as a backup keeps it; ``StatePiece`` is the answer.
+    """Requests one chunk of a state snapshot from any node, for a backup. The reply is ``StatePiece``.
 
-    A node that lacks something for it at the moment says nothing: it is asked again.
+    A node that temporarily lacks the resources to answer sends no reply, and the client retries.
 
-    Parameters
-    ----------
-    snapshot: the one that the pieces before were of; empty: whichever there is.
-    position: of the first byte that is wanted.
+    Attributes:
+        snapshot: The id of the snapshot that the previous chunks came from, or empty for any snapshot.
+        position: The offset of the first requested byte.
     """
 
     snapshot: Annotated[bytes, Meta(max_length=KEY_BYTES)]
@@ -149,12 +144,11 @@ class FetchState(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=28)
 
 
 class NoteSafe(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
-    """Tells a node what of the cluster is kept outside it, so that its status says so; answered with ``Pong``.
+    """Reports backup and archive progress to a node, which shows it in its status. The reply is ``Pong``.
 
-    Parameters
-    ----------
-    backup_time_ms: when a good backup was done, since 1970; 0: nothing new. The node notes its own time for it.
-    archived_through: the last slot that is in an archive; 0: nothing new.
+    Attributes:
+        backup_time_ms: The Unix time of a successful backup, or 0 for no update. The node records its own time instead.
+        archived_through: The last archived slot, or 0 for no update.
     """
 
     request: int
@@ -163,7 +157,7 @@ class NoteSafe(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
 
 
 class Ping(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
-    """Answered at once with Pong: how either side finds out that the other hangs."""
+    """A liveness probe, which the receiver answers immediately with ``Pong``."""
 
     nonce: int
 
@@ -176,11 +170,12 @@ ClientMessage = (
 
 
 class NotLeader(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=45):
-    """This node does not lead (any more); ``address`` (empty: unknown) is where the client should go.
+    """Tells a client that this node is not the leader. ``address`` is the leader's address, or empty if unknown.
 
-    What it sent here and has no reply to may have been done or not: it sends it again, under the same numbers. A node
-    that said "unknown" says so again as soon as it knows; if it has come to lead itself, it names itself. Whoever
-    follows the log is told "unknown" where that lasts: the log may go on elsewhere.
+    The client's unanswered commands may or may not have been applied, so it resends them with the same sequence
+    numbers. A node that reported an unknown leader sends another NotLeader once it knows the leader, even if that is
+    itself. Log readers also receive this message if the leader stays unknown, because the log may be advancing
+    elsewhere.
     """
 
     leader: NodeId
@@ -188,7 +183,7 @@ class NotLeader(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=45):
 
 
 class QueryAnswers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=46):
-    """Answers to ``first_id``, ``first_id + 1``, ...; all from the state at ``applied_through``."""
+    """The replies to reads ``first_id``, ``first_id + 1`` and so on, all from the state at ``applied_through``."""
 
     first_id: int
     applied_through: Slot
@@ -197,7 +192,7 @@ class QueryAnswers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4
 
 
 class QueryRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=47):
-    """Reads ``first_id .. first_id + count - 1`` were not answered; ``code`` as in SubmissionRefused, or not_leader."""
+    """Refuses ``count`` reads starting at ``first_id``. ``code`` is a ``SubmissionRefused`` code or ``not_leader``."""
 
     first_id: int
     count: Annotated[int, Meta(le=REQUESTS_MAX)]
@@ -206,12 +201,11 @@ class QueryRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4
 
 
 class LogEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One chosen slot as a follower of the log sees it.
+    """One committed slot, as a log reader receives it.
 
-    Parameters
-    ----------
-    slot: its number, from 1.
-    value: an encoded ``SlotValue`` (``paxos.values``).
+    Attributes:
+        slot: The slot number (log index), starting at 1.
+        value: The encoded ``SlotValue`` (see ``paxos.values``).
     """
 
     slot: Slot
@@ -219,10 +213,13 @@ class LogEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Entries(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=48):
-    """Chosen slots, ascending, without gaps. ``compacted_through`` > 0 and no entries: the start is gone.
+    """Consecutive chosen slots, sent to a log reader.
 
-    ``genesis``: with which batch this log began (``values.genesis_of``), said once a link and by itself, before any
-    batch; empty: the node has applied none, or a release before did not remember it.
+    No entries and ``compacted_through`` > 0 mean that the requested start has been compacted.
+
+    ``genesis`` identifies the first batch of the log (``values.genesis_of``). It is sent once per connection, in a
+    message of its own, before any batch. It is empty if the node has applied no batch or an older release did not
+    record it.
     """
 
     entries: list[LogEntry]
@@ -231,22 +228,21 @@ class Entries(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=48):
 
 
 class Status(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=49):
-    """A node's answer about itself: ``report`` is JSON of ``replog.wire.status.NodeStatus``."""
+    """The reply to ``StatusRequest``. ``report`` is a ``replog.wire.status.NodeStatus`` encoded as JSON."""
 
     request: int
     report: bytes
 
 
 class SlotTiming(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=55):
-    """Where the time of a slot went at the leader, in microseconds; comes before the replies from that slot.
+    """The latency breakdown of one slot on the leader, in microseconds. It is sent before the slot's replies.
 
-    Parameters
-    ----------
-    queue_us: from the first command's arrival until it was proposed.
-    log_write_us: from there until it was durable in the leader's own log.
-    quorum_us: from there until it was chosen.
-    apply_us: from there until the state machine had run all of it.
-    decisive: whose vote made it chosen.
+    Attributes:
+        queue_us: The time from the arrival of the first command until the slot was proposed.
+        log_write_us: The time from the proposal until the slot was durable in the leader's log.
+        quorum_us: The time from local durability until the slot was chosen.
+        apply_us: The time from being chosen until the state machine had applied the whole slot.
+        decisive: The node whose vote completed the quorum.
     """
 
     slot: Slot
@@ -258,9 +254,9 @@ class SlotTiming(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=55)
 
 
 class TransferAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=50):
-    """A leader's answer: whether a hand-over was begun, and if not, why. Who does not lead says ``NotLeader``.
+    """The leader's reply to ``TransferRequest``: whether the transfer started, and if not, why.
 
-    With ``may_pass`` the reason may be gone in a moment, so that asking again makes sense.
+    ``may_pass`` means that the reason is transient, so a retry may succeed. Other nodes reply with ``NotLeader``.
     """
 
     request: int
@@ -270,16 +266,15 @@ class TransferAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class ChangeMembersAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=52):
-    """A leader's answer: which version it has proposed, or why it has not. Who does not lead says ``NotLeader``.
+    """The leader's reply to ``ChangeMembersRequest``. Other nodes reply with ``NotLeader``.
 
-    The change is done when the Membership that is released with this version is the one that was asked for.
+    The change has succeeded only once the membership that is committed with this version equals the requested one.
 
-    Parameters
-    ----------
-    version: proposed; of what was refused or only tried, the one in force.
-    code: empty, or ``paxos.effects.NoChangeCode``.
-    reason: in words.
-    may_pass: the reason may be gone in a moment, so that asking again makes sense.
+    Attributes:
+        version: The proposed version, or the current version after a refusal or a dry run.
+        code: A ``paxos.effects.NoChangeCode`` if the change was refused, otherwise empty.
+        reason: A human-readable explanation of the refusal.
+        may_pass: Whether the reason is transient, so that a retry may succeed.
     """
 
     request: int
@@ -294,9 +289,9 @@ class Pong(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=51):
 
 
 class MembersChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=53):
-    """Others are members, and where they are reached; said to every client when the node has heard of it.
+    """The new members and their addresses, sent to every client when the node learns of a membership change.
 
-    So a client that has stayed at one node knows whom to ask when that one is gone.
+    A client that has only ever used one node can then still find the cluster if that node is removed.
     """
 
     version: Count
@@ -304,9 +299,9 @@ class MembersChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class RequestRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=56):
-    """What was asked under this number is not done (0: it had none); ``code`` and ``reason`` as in SubmissionRefused.
+    """Refuses the request with the number ``request``, or 0 if it had none. ``code`` is as in ``SubmissionRefused``.
 
-    Submissions and reads have refusals of their own.
+    Submissions and reads have their own refusal messages.
     """
 
     request: int
@@ -315,13 +310,13 @@ class RequestRefused(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class StatePiece(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=54):
-    """A piece of a snapshot of the state (``storage.state.snapshot_stream``).
+    """One chunk of a state snapshot (see ``storage.state.snapshot_stream``).
 
-    Parameters
-    ----------
-    snapshot: which one; where it is not the one that was asked for, that one is gone and this is another's beginning.
-    applied_through: the slot that it stands at.
-    position: of the piece's first byte.
+    Attributes:
+        snapshot: The snapshot's id. If it differs from the requested id, that snapshot is gone and this chunk is the
+            start of a new one.
+        applied_through: The last slot that the snapshot includes.
+        position: The offset of the chunk's first byte.
     """
 
     snapshot: bytes
@@ -351,28 +346,25 @@ NodeMessage = (
     | RequestRefused
 )
 
-# --- the door ---------------------------------------------------------------------------------------------
+# --- admission ---
 
 
 def admit(message: Submit, name: str = "") -> ClientSubmission | SubmissionRefused:
-    """What a client may have proposed: a ``ClientSubmission`` of this version, by whoever holds its secret.
+    """Decode a client's submission and check that the client owns the session. Return the submission or a refusal.
 
-    A session that was opened under a name is that client's alone; one that was not is of whoever shows the secret, so
-    that it goes on while a cluster is changed to TLS.
+    A session that was opened with a client identity belongs to that identity only. A session that was opened without
+    one belongs to any client with the secret, so that it survives a cluster's migration to TLS.
 
-    Parameters
-    ----------
-    name: whose certificate the client holds, like ``client/shop-1``; empty if that is not proved.
+    Args:
+        name: The identity from the client's certificate, such as ``client/shop-1``, or "" if unauthenticated.
     """
     try:
         submission = decode_submission(message.submission)
     except MalformedSubmission as error:
-        return SubmissionRefused(
-            message.session, 0, "malformed", f"these bytes are no submission of this version: {error}"
-        )
+        return SubmissionRefused(message.session, 0, "malformed", f"this release cannot decode the submission: {error}")
     if isinstance(submission, SessionSettings):
-        return SubmissionRefused(message.session, 0, "not_yours", "what holds for all sessions only a leader says")
-    key = submission.key  # no secret, so how long this takes tells nothing
+        return SubmissionRefused(message.session, 0, "not_yours", "only the leader may change the session settings")
+    key = submission.key  # the key is public, so the comparison need not be constant-time
     if session_key(message.secret, name) != key and (not name or session_key(message.secret) != key):
         return SubmissionRefused(message.session, 0, "not_yours", "the session has another secret, or another owner")
     return submission

@@ -1,19 +1,17 @@
-"""Messages to bytes and back: one frame a turn and link, however many messages it carries.
+"""Encodes messages into frames and decodes them. All messages for one link in one driver turn share a frame.
 
-A frame is a header of 13 bytes and a payload, all integers big-endian:
+A frame is a 13-byte header followed by a payload. All integers are big-endian:
 
     magic    1   0xA7
     version  1   format version
-    kind     1   what the payload is (Kind)
+    kind     1   payload type (Kind)
     reserved 2   zero
     length   4   payload bytes
-    crc32c   4   of the payload
+    crc32c   4   checksum of the payload
 
-The length is checked against a limit before memory is taken for it. Payloads are msgpack of tagged, array-like
-Structs (``paxos.messages`` between nodes, ``client_messages`` with clients): an old reader ignores new trailing
-fields, a new one fills them in.
-
-Never: trust a length before checking it.
+The length is checked against a limit before memory is allocated. Payloads are msgpack-encoded, tagged, array-like
+structs: ``paxos.messages`` between nodes and ``client_messages`` with clients. An older reader ignores new trailing
+fields, and a newer reader fills in defaults for missing ones.
 """
 
 from __future__ import annotations
@@ -39,29 +37,29 @@ FRAME_BYTES_MAX = 64 * 2**20
 """Hard upper limit of a payload; a link may set a smaller one."""
 HELLO_BYTES_MAX = 4096
 MESSAGES_MAX = 65_536
-"""In one frame to a node; and in a client's so many reads, or members, whatever messages they are in."""
+"""The most messages in one frame to a node. It also limits the total reads, and members, in a client's frame."""
 _MAGIC = 0xA7
 TLS_HANDSHAKE = 0x16
-"""How a TLS connection begins; no frame of ours does."""
+"""The first byte of a TLS connection. No replog frame starts with it."""
 _HEADER = struct.Struct(">BBBHII")
 _START_LENGTH_CRC = struct.Struct(">5sII")
-"""The end of a header."""
+"""A frame header split into its fixed five-byte prefix, the length and the checksum."""
 HEADER_BYTES = _HEADER.size
 
 
 class FrameError(ReplogError):
-    """Bytes that are no frame, or a frame that is no message. The link that brought them is dropped."""
+    """The received bytes are not a valid frame or message. The receiver closes the connection."""
 
     exit_code = 4
 
 
 class Kind(enum.IntEnum):
-    """What a frame's payload is."""
+    """The type of a frame's payload."""
 
     HELLO = 1
-    """The first frame of a link, from the one who dialled."""
+    """The first frame on a connection, sent by the end that connected."""
     WELCOME = 2
-    """The answer to a hello."""
+    """The reply to HELLO, which completes the handshake."""
     PEER = 3
     """A list of ``paxos.messages.Message``."""
     CLIENT = 4
@@ -71,16 +69,20 @@ class Kind(enum.IntEnum):
 
 
 VISITOR_NAME = "replog command"
-"""Of a client that asks one question and goes: some places are kept for it."""
+"""The client name that marks a one-shot connection. Nodes reserve some connection slots for these."""
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True):
-    """Who dials. ``node`` 0 is a client; a client may leave ``cluster`` empty and takes the one it meets.
+    """The handshake message of the end that opens a connection.
 
-    ``terms``: what a node runs the log under (``apply.compatibility``); a client has none. ``version`` is that of the
-    members that a node follows (0: it was not said). ``remembered``: what the one that is dialled once had, as far as
-    this node has heard (P9). ``sought`` is the node that this one looks for (0: it was not said). ``lineage``: of which
-    cluster it is, where the id does not tell.
+    Attributes:
+        cluster: The expected cluster id. A client may leave it empty to accept any cluster.
+        node: The sender's node id, or 0 for a client.
+        terms: The sender's compatibility parameters (see ``apply.compatibility``). Clients send none.
+        version: The sender's membership version, or 0 if not specified.
+        remembered: The watermark that the sender has recorded for the receiver, to detect a disk rollback (P9).
+        sought: The id of the node that the sender expects to reach, or 0 if not specified.
+        lineage: Distinguishes clusters that have the same cluster id.
     """
 
     cluster: bytes
@@ -95,14 +97,19 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Welcome(msgspec.Struct, array_like=True, frozen=True):
-    """Who answers; with a ``refusal`` the link is closed right after.
+    """A node's reply to ``Hello``.
 
-    ``replaces``: the id of the cluster from whose state this one was restored; empty: of none.
-    ``members`` are (node, advertised address) of the whole cluster. ``submission_bytes_max`` is what a client may
-    send in one submission (0: it was not said). ``terms`` as in ``Hello``. ``version`` is that of the members. ``name``
-    is whom the client is taken for, if that is proved: its sessions are its own alone (``apply.submissions``).
-    ``remembered`` as in ``Hello``, of the node that has dialled. ``is_leading``: whether the node leads, as far as it
-    knows (true where it was not said). ``lineage`` as in ``Hello``.
+    Attributes:
+        refusal: Why the connection is refused, or empty. After a refusal the node closes the connection.
+        members: The id and advertised address of every member.
+        submission_bytes_max: The size limit of one submission, or 0 if not specified.
+        terms: The node's compatibility parameters, as in ``Hello``.
+        version: The node's membership version.
+        replaces: The id of the cluster from which this one was restored, or empty.
+        name: The client's authenticated identity, which exclusively owns its sessions (see ``apply.submissions``).
+        remembered: The watermark that this node has recorded for the connecting node, as in ``Hello``.
+        is_leading: Whether the node believes that it is the leader. True if not specified.
+        lineage: The node's lineage, as in ``Hello``.
     """
 
     cluster: bytes
@@ -121,7 +128,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
 
 
 def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
-    """What a node says of itself, whichever end it is at."""
+    """Build the ``Hello`` with which a node describes itself from the fields of its ``Welcome``."""
     return Hello(
         welcome.cluster,
         welcome.node,
@@ -135,7 +142,7 @@ def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
 
 
 _STARTS = {bytes((_MAGIC, FRAME_VERSION, kind, 0, 0)): kind for kind in Kind}
-"""How a frame of each kind begins."""
+"""Maps the five-byte header prefix of each frame kind to that kind."""
 _encoder = msgspec.msgpack.Encoder()
 _decoders: dict[Kind, msgspec.msgpack.Decoder[object]] = {
     Kind.HELLO: msgspec.msgpack.Decoder(Hello),
@@ -152,16 +159,13 @@ _T = TypeVar("_T")
 
 
 def encode_frame(kind: Kind, content: Hello | Welcome | Sequence[Message | ClientMessage | NodeMessage]) -> bytes:
-    """One whole frame."""
+    """Encode ``content`` as one frame, including its header."""
     payload = _encoder.encode(content)
     return _HEADER.pack(_MAGIC, FRAME_VERSION, kind, 0, len(payload), crc32c.crc32c(payload)) + payload
 
 
 def decode_payload(kind: Kind, payload: bytes | memoryview, wanted: type[_T]) -> _T:
-    """The content of a frame of the expected kind.
-
-    Raises ``FrameError`` if the bytes are no such content.
-    """
+    """Decode the payload of a frame of type ``kind``. Raise ``FrameError`` if it is malformed."""
     try:
         if len(payload) > MESSAGES_MAX and kind is Kind.CLIENT:
             content: object = _decode_one_by_one(payload)
@@ -174,8 +178,10 @@ def decode_payload(kind: Kind, payload: bytes | memoryview, wanted: type[_T]) ->
 
 
 def _decode_one_by_one(payload: bytes | memoryview) -> list[ClientMessage]:
-    """A read of two bytes takes twenty times as much in memory: a client's frame that holds too many is refused before
-    all of them are there."""
+    """Decode a large client frame message by message, rejecting it as soon as it has too many reads or members.
+
+    A read of two encoded bytes takes twenty times as much memory once decoded.
+    """
     messages: list[ClientMessage] = []
     reads = members = 0
     for encoded in _client_messages.decode(payload):
@@ -191,43 +197,43 @@ def _decode_one_by_one(payload: bytes | memoryview) -> list[ClientMessage]:
 
 
 class FrameSplitter:
-    """Cuts a byte stream into payloads; keeps what is not whole yet.
+    """Splits a byte stream into frame payloads, buffering an incomplete frame until the rest arrives.
 
-    Parameters
-    ----------
-    kinds: the kinds this end expects; any other is an error.
-    payload_bytes_max: a longer payload is an error before memory is taken for it.
+    Args:
+        kinds: The accepted frame kinds. Any other kind is an error.
+        payload_bytes_max: The payload size limit, which is checked before memory is allocated.
     """
 
     def __init__(self, kinds: frozenset[Kind], payload_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._buffer = bytearray()
         self.is_inside_frame = False
-        """Whether a part of a frame is waiting for its rest."""
+        """Whether an incomplete frame is buffered."""
         self.expect(kinds, payload_bytes_max)
 
     @property
     def held_bytes(self) -> int:
-        """How large that part is."""
+        """The buffered size of the incomplete frame."""
         return len(self._buffer)
 
     def forget(self) -> None:
-        """Nothing comes any more; what waits for its rest is let go at once."""
+        """Discard the incomplete frame to free its memory, after the connection has closed."""
         self._buffer = bytearray()
         self.is_inside_frame = False
 
     def expect(self, kinds: frozenset[Kind], payload_bytes_max: int) -> None:
-        """Other kinds come from here on: the greeting is over."""
+        """Set the accepted frame kinds and the payload size limit, for example after the handshake."""
         self._kinds = kinds
         self._starts = {start: kind for start, kind in _STARTS.items() if kind in kinds}
         self._payload_bytes_max = payload_bytes_max
 
     def feed(self, chunk: bytes | memoryview) -> list[tuple[Kind, bytes]]:
-        """Every whole frame's kind and payload, in order.
+        """Add received bytes, and return the kind and payload of each completed frame, in order.
 
-        Raises ``FrameError`` at the first byte that can't be part of a frame.
+        Raises:
+            FrameError: A header or checksum is invalid.
         """
         if not self._buffer:
-            frames, taken = self._cut(chunk)  # mostly whole frames: none of them is copied but into its payload
+            frames, taken = self._cut(chunk)  # usually whole frames, so skip the copy into the buffer
             if taken < len(chunk):
                 self._buffer += chunk[taken:]
                 self.is_inside_frame = True
@@ -239,7 +245,7 @@ class FrameSplitter:
         return frames
 
     def _cut(self, data: bytes | bytearray | memoryview) -> tuple[list[tuple[Kind, bytes]], int]:
-        """The whole frames at the front of ``data``, and how many bytes they are."""
+        """Return the complete frames at the start of ``data`` and their total size in bytes."""
         frames: list[tuple[Kind, bytes]] = []
         view = memoryview(data)
         start, size, starts = 0, len(view), self._starts
@@ -260,14 +266,15 @@ class FrameSplitter:
         return frames, start
 
     def _fault(self, magic: int, version: int, kind: int, reserved: int, length: int, _crc: int) -> FrameError:
-        """What is wrong with a header."""
+        """Return the error that describes an invalid header."""
         if magic == TLS_HANDSHAKE:
-            return FrameError("these bytes are TLS, and this end speaks none: its [tls] mode is off")
+            return FrameError("the other end uses TLS, but this end does not: its [tls] mode is off")
         if magic != _MAGIC or reserved != 0:
-            return FrameError("these bytes are no frame: is something else speaking to this port?")
+            return FrameError("the received bytes are not a replog frame; check whether another program uses this port")
         if version != FRAME_VERSION:
             return FrameError(
-                f"frame format {version}; this program speaks {FRAME_VERSION}: use the same release everywhere"
+                f"received frame format {version}, but this release uses {FRAME_VERSION}: use the same release "
+                "everywhere"
             )
         if kind not in self._kinds:
             return FrameError(f"a frame of kind {kind} is not expected here")

@@ -1,21 +1,20 @@
-"""How far a link has got with its bytes. Sans-IO code uses this to detect an unresponsive node."""
+"""The byte counters of a connection, which sans-IO code uses to detect an unresponsive node."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 HANGS: Final = "accepts connections but does not answer"
-"""What is said of a node whose system takes a link and whose process does nothing with it."""
+"""The problem text for a node whose kernel accepts connections while its process does not respond."""
 
 
 class Flow(NamedTuple):
-    """How far things have come over a link, in bytes.
+    """The progress of a connection, in bytes.
 
-    Parameters
-    ----------
-    received: what has come from the other end, though it may be a part of something.
-    delivered: what the other end's machine has; whether anybody there reads it is not known.
-    waiting: what it does not have yet, be it here or on the way.
+    Attributes:
+        received: The bytes received from the other end, including incomplete frames.
+        delivered: The bytes that the remote host has acknowledged. Its process may not have read them yet.
+        waiting: The bytes that are buffered locally or in flight.
     """
 
     received: int

@@ -1,7 +1,4 @@
-"""Who is at the other end of a link, as far as that is proved.
-
-Never: hold what the other end only claims.
-"""
+"""The authenticated identity of the other end of a connection. It never holds an unverified claim."""
 
 from __future__ import annotations
 
@@ -14,28 +11,27 @@ from replog.paxos.ballot import NodeId, node_name
 
 @attrs.frozen
 class Principal:
-    """Whose certificate the other end holds.
+    """The identity in the TLS certificate of the other end of a connection.
 
-    Parameters
-    ----------
-    kind: what it may be taken for; empty if nothing is proved.
-    name: ``n3`` for a node, what its certificate calls it for a client; empty if nothing is proved.
+    Attributes:
+        kind: ``node`` or ``client``, or empty if the other end is unauthenticated.
+        name: The node name, such as ``n3``, or the client name. Empty if the other end is unauthenticated.
     """
 
     kind: Literal["", "node", "client"] = ""
     name: str = ""
 
     def __str__(self) -> str:
-        """As settings and the log write it: ``client/shop-1``."""
+        """Return the identity as it appears in settings and logs, such as ``client/shop-1``."""
         return f"{self.kind}/{self.name}" if self.kind else "anonymous"
 
 
 ANONYMOUS = Principal()
-"""Whoever comes without TLS, or without a certificate."""
+"""The identity of a peer or client that connects without TLS or without a certificate."""
 
 
 def impostor(principal: Principal, node: NodeId) -> str:
-    """Empty, or why that is not ``node``; of whoever proves nothing nothing can be said."""
+    """Return why ``principal`` cannot be ``node``, or "" if it matches or is anonymous and cannot be checked."""
     if principal is ANONYMOUS or (principal.kind == "node" and principal.name == node_name(node)):
         return ""
-    return f"its certificate is {principal}'s, not node/{node_name(node)}'s"
+    return f"its certificate is for {principal}, not node/{node_name(node)}"

@@ -1,9 +1,7 @@
-"""What a node says of itself when it is asked, and its form on the wire.
+"""A node's status report and its wire encoding. The report is for operators: consensus does not depend on it.
 
-The report is JSON, not the codec's arrays: a command of one release asks nodes of another, so keys that a reader does
-not know are ignored and keys that a node does not send take their defaults.
-
-Never: be needed by anything but people.
+The report is JSON instead of the codec's arrays, so that a command of one release can query nodes of another. Unknown
+keys are ignored, and missing keys take their defaults.
 """
 
 from __future__ import annotations
@@ -21,13 +19,12 @@ from .codec import FrameError
 
 @attrs.frozen(kw_only=True)
 class RestoredFrom:
-    """The cluster from whose backup this one was made.
+    """The cluster from whose backup this cluster was restored.
 
-    Parameters
-    ----------
-    cluster_id: in hex.
-    slot: its last one that is here.
-    log_time_ms: its log time there, in milliseconds since 1970.
+    Attributes:
+        cluster_id: The id of the original cluster, in hex.
+        slot: The last slot of the original cluster that the restore included.
+        log_time_ms: The log time at that slot, in milliseconds since 1970.
     """
 
     cluster_id: str
@@ -37,22 +34,22 @@ class RestoredFrom:
 
 @attrs.frozen(kw_only=True)
 class Activity:
-    """What a node has done for some seconds.
+    """A node's throughput and latency over an interval of a few seconds.
 
-    Parameters
-    ----------
-    at_ms: when they ended, by its wall clock.
-    seconds: how many they were.
-    commands: applied in them.
-    reads: answered or asked for, linearizable and stale ones.
-    slots: proposed here and applied; what follows is about them, and 0 where there were none.
-    p50_ms, p99_ms: from a command's arrival here until it was applied.
-    queue_ms, log_write_ms, quorum_ms, apply_ms: the parts of that, on average.
-    commits: groups of writes that became durable in the log.
-    sync_p99_ms: how long one took.
-    busy: the share of the time in which the node's event loop worked on turns.
-    late_ms: how late the event loop was at worst.
-    lag_slots: slots known chosen and not applied here, at the end.
+    Attributes:
+        at_ms: The end of the interval, by the node's wall clock.
+        seconds: The length of the interval.
+        commands: The number of commands applied.
+        reads: The number of linearizable and stale reads answered or requested.
+        slots: The number of slots proposed and applied here. The command latencies cover these, and are 0 if there were
+            none.
+        p50_ms, p99_ms: The latency from a command's arrival at this node until it was applied.
+        queue_ms, log_write_ms, quorum_ms, apply_ms: The mean duration of each stage of that latency.
+        commits: The number of group commits to the log.
+        sync_p99_ms: The 99th percentile of the duration of a group commit.
+        busy: The fraction of the time that the event loop spent running the driver.
+        late_ms: The worst event loop lag.
+        lag_slots: The number of slots that were committed but not yet applied at the end of the interval.
     """
 
     at_ms: int = 0
@@ -75,13 +72,12 @@ class Activity:
 
 @attrs.frozen(kw_only=True)
 class SlowSlot:
-    """One of the slowest slots lately: how much was in it, and where its time went; see ``client_messages.SlotTiming``.
+    """The size and latency breakdown of one of the slowest recent slots. See ``client_messages.SlotTiming``.
 
-    Parameters
-    ----------
-    at_ms: when it was applied.
-    commands, bytes: in it.
-    trace: the id of an OpenTelemetry trace that one of them is part of; empty: none that is known.
+    Attributes:
+        at_ms: When the slot was applied.
+        commands, bytes: The number of commands in the slot, and its size.
+        trace: The OpenTelemetry trace id of one of the commands, or empty if none is known.
     """
 
     at_ms: int = 0
@@ -99,7 +95,7 @@ class SlowSlot:
 
 @attrs.frozen(kw_only=True)
 class ToldEvent:
-    """A line of a node's log: what happened, and when by its wall clock."""
+    """An event from a node's diagnostic log, with its wall clock time."""
 
     at_ms: int = 0
     level: str = ""
@@ -109,75 +105,74 @@ class ToldEvent:
 
 @attrs.frozen(kw_only=True)
 class NodeStatus:
-    """One node at one moment.
+    """A node's status at one point in time.
 
-    Parameters
-    ----------
-    node: its name, ``n1``.
-    cluster_id, incarnation: in hex.
-    genesis: with which command its cluster began, as a digest in hex; empty: none was run, or it does not know.
-    role: ``leader``, ``candidate``, ``follower``, ``learner`` or ``witness``.
-    ballot: the ballot it follows, as text, ``17.n1``.
-    leader, leader_address: whom it follows and where clients reach that node; empty if it does not know.
-    chosen_through: the last slot it knows chosen, with all before it.
-    applied_through: the last slot its state machine has run.
-    compacted_through: slots up to this one are no longer in its log.
-    durable_through: the state on its disk is at least this new.
-    digest: running digest of its state at ``applied_through``, in hex.
-    checkpoint_slot, checkpoint_digest: the newest slot at which replicas compare digests, and the digest there.
-    is_voter: whether the membership gives it a vote.
-    is_voting: whether it uses that vote; one that can't trust its disk keeps silent (P9, P10).
-    is_doubted: somebody says that it once had more; until that is settled it does not vote, and hears nobody (P9).
-    is_reformatted: it abstains because a peer knows it by another incarnation (P9).
-    awaited_peers: the peers that it must try before it votes, because it started with an empty log (P9).
-    is_storage_full: it refuses new commands until there is room.
-    is_quota_full: what has no room is its log, by `[log] bytes_max`, and not its disk.
-    is_address_space_full: what has no room is its process, for a larger map of its state, and not its disk.
-    is_disk_stalled: a write of its log hangs, so that it can't vote for anything new.
-    is_left_behind: it is so far behind the log that it can't vote for anything new until it has caught up.
-    is_contradicted: its state differs from other voters', and no majority is known to hold it.
-    is_clock_right: its clock is near a quorum's.
-    problem: why it is not fully at work, in a few words; empty if it is.
-    clock_offset_ms: how far its wall clock is ahead of a quorum's (negative: behind); None while it can't know.
-    log_time_ms: the log time its state has come to.
-    log_time_ahead_ms: how far log time is ahead of a quorum's clocks; 0 unless that takes long to pass.
-    log_bytes, state_bytes: what its two stores take on its disk.
-    disk_free_bytes, disk_size_bytes: of the disk under its log or its state, whichever has less left.
-    sync_p50_ms, sync_p99_ms: how long its disk takes to make a write durable, at worst in its last minute of work; None
-        in the first seconds.
-    version: of the program.
-    uptime_s: since it started, in seconds.
-    membership_version, voters, learners: the membership it follows, nodes by name.
-    witnesses: of both, those that keep the log and no state.
-    next_node: the lowest name that no member ever had.
-    incarnations: which directory of a member counts, as the log says it, in hex.
-    met: the same as this node has it of the others: it lets no other directory of theirs in.
-    addressed: members whose address the log says; of the others each node knows it from its own configuration.
-    removed: names that are used up and no member's, the newest ones.
-    may_wipe_removed: it leads, and a quorum of the voters follows the newest change: whoever was removed may be stopped
-        and wiped (M9).
-    heard, heard_before: of each other member up to which slot it has the log, by its own words, and when the newest
-        link to it began.
-    promised: which ballot each has promised, as text.
-    learners_behind: by how many slots the state of each learner that answers is behind this node's log.
-    is_fetching: it waits for another node's state, or receives it.
-    fetched_bytes: how much of that it has; ``state_bytes`` of the others says about how much there is.
-    abstaining: other members that say that they don't trust their memory.
-    links: of each other member why this node does not hear it, in a few words; empty if that asks or answers it.
-    members: where each node is reached, ``{"n1": "host:port"}``.
-    agreed_through: the last slot after which a quorum is known to hold the same state as this node.
-    restored_from: None in a cluster that began empty.
-    backup_time_ms: when the last good backup was done, in milliseconds since 1970; 0: this node knows of none.
-    archived_through: the last slot that is in an archive; 0: this node knows of none.
-    sessions_open: sessions in its table.
-    lacks: limits of its process that are too small, in words.
-    counters: whatever it counts, by name, since it started.
-    leader_since_ms: when it began to follow ``leader``, by its wall clock; 0: not since it started.
-    admin_address: where its page and its metrics are; empty: nowhere.
-    activity: its last whole seconds.
-    answers_ms: how long each peer takes to answer a heartbeat, lately.
-    slow: the slowest slots that it has proposed in the last minutes, the slowest first.
-    events: the newest lines of its log, the newest last.
+    Attributes:
+        node: The node's name, such as ``n1``.
+        cluster_id, incarnation: The ids of the cluster and of this node's data directory, in hex.
+        genesis: The hex digest of the cluster's first command, or empty if there is none or it is unknown.
+        role: ``leader``, ``candidate``, ``follower``, ``learner`` or ``witness``.
+        ballot: The ballot that the node follows, such as ``17.n1``.
+        leader, leader_address: The leader's name and client address, or empty if unknown.
+        chosen_through: The slot up to which the node knows that all slots are committed.
+        applied_through: The last slot that the state machine has applied.
+        compacted_through: The last slot that compaction has removed from the log.
+        durable_through: The slot up to which the state is known to be durable on disk.
+        digest: The running digest of the state at ``applied_through``, in hex.
+        checkpoint_slot, checkpoint_digest: The newest slot at which replicas compare digests, and its digest.
+        is_voter: Whether the node is a voter in the membership.
+        is_voting: Whether the node actually votes. It abstains if it cannot trust its disk (P9, P10).
+        is_doubted: Whether a peer's report suggests that this node's disk was rolled back. Until that is resolved, the
+            node does not vote and ignores its peers (P9).
+        is_reformatted: Whether the node abstains because a peer knows it by another incarnation (P9).
+        awaited_peers: The peers that the node must try before it votes, because it started with an empty log (P9).
+        is_storage_full: Whether the node refuses new commands for lack of space.
+        is_quota_full: Whether the exhausted limit is `[log] bytes_max` rather than the disk.
+        is_address_space_full: Whether the exhausted limit is the address space for mapping the state.
+        is_disk_stalled: Whether a log write is hanging, so that the node cannot accept new slots.
+        is_left_behind: Whether the node must catch up before it can accept new slots.
+        is_contradicted: Whether the node's state differs from other voters' and no majority is known to share it.
+        is_clock_right: Whether the node's wall clock is close to the clocks of a quorum.
+        problem: A short reason why the node is not fully operational, or empty.
+        clock_offset_ms: How far the wall clock is ahead of a quorum's (negative if behind), or None if unknown.
+        log_time_ms: The log time of the applied state.
+        log_time_ahead_ms: How far log time is ahead of a quorum's clocks. Small differences are reported as 0.
+        log_bytes, state_bytes: The disk usage of the log store and of the state store.
+        disk_free_bytes, disk_size_bytes: The free space and size of the log's or state's disk, whichever has less free.
+        sync_p50_ms, sync_p99_ms: The worst fsync latency percentiles in the last minute of activity, or None in the
+            first seconds.
+        version: The replog version.
+        uptime_s: The seconds since the node started.
+        membership_version, voters, learners: The node's current membership, with nodes listed by name.
+        witnesses: The voters and learners that store the log but no state.
+        next_node: The lowest node name that no member has ever used.
+        incarnations: Each member's incarnation (data directory id) according to the log, in hex.
+        met: The incarnation that this node has recorded for each peer. It refuses any other incarnation.
+        addressed: The members whose address is stored in the log. The other addresses come from local configuration.
+        removed: The most recent node names that are used up and belong to no member.
+        may_wipe_removed: Whether this node leads and a quorum of voters follows the newest membership, so that removed
+            nodes can be stopped and wiped (M9).
+        heard, heard_before: The last log slot that each peer has reported, now and when its newest connection opened.
+        promised: The ballot that each peer has promised, as text.
+        learners_behind: How many slots the state of each responsive learner is behind this node's log.
+        is_fetching: Whether the node is waiting for or receiving a snapshot.
+        fetched_bytes: The snapshot bytes received so far. Other nodes' ``state_bytes`` approximates the total.
+        abstaining: The peers that report that they abstain because they cannot trust their disks.
+        links: For each peer, a short reason why this node receives nothing from it, or empty if it is responsive.
+        members: The address of each member, such as ``{"n1": "host:port"}``.
+        agreed_through: The last slot after which a quorum is known to have the same state as this node.
+        restored_from: The cluster from which this one was restored, or None if it started empty.
+        backup_time_ms: The time of the last successful backup in milliseconds since 1970, or 0 if none is known.
+        archived_through: The last archived slot, or 0 if none is known.
+        sessions_open: The number of open client sessions.
+        lacks: Descriptions of the process's resource limits that are too low.
+        counters: The node's counters since it started, by name.
+        leader_since_ms: The wall clock time at which the node began to follow ``leader``, or 0 if not since startup.
+        admin_address: The address of the status page and metrics, or empty if they are disabled.
+        activity: The throughput and latency of the last few complete seconds.
+        answers_ms: The recent heartbeat round-trip time to each peer.
+        slow: The slowest slots that this node proposed in the last minutes, slowest first.
+        events: The most recent events of the node's diagnostic log, oldest first.
     """
 
     node: str
@@ -254,7 +249,7 @@ class NodeStatus:
 
 
 def format_span(span_ms: float) -> str:
-    """``3.2 h``: a span of time without its sign, in the largest unit it has two of."""
+    """Format the absolute value of a duration, such as ``3.2 h``, in the largest unit that fits at least twice."""
     size, unit = abs(span_ms), "ms"
     for count, larger in ((1000, "s"), (60, "min"), (60, "h"), (24, "d"), (365, "y")):
         if size < 2 * count:
@@ -264,9 +259,9 @@ def format_span(span_ms: float) -> str:
 
 
 def format_moment(time_ms: int) -> str:
-    """``2026-12-18 18:05:00 UTC``, from milliseconds since 1970; what no calendar has stays a number.
+    """Format milliseconds since 1970, such as ``2026-12-18 18:05:00 UTC``. Out-of-range times are shown as numbers.
 
-    0 is the log's time before the first command.
+    0 is the log time before the first command.
     """
     if not time_ms:
         return "before any command"
@@ -277,19 +272,16 @@ def format_moment(time_ms: int) -> str:
 
 
 def encode_status(status: NodeStatus) -> bytes:
-    """The report as it goes into ``client_messages.Status``."""
+    """Encode ``status`` as the JSON for ``client_messages.Status``."""
     return json.dumps(_converter().unstructure(status), separators=(",", ":")).encode()
 
 
 def decode_status(report: bytes) -> NodeStatus:
-    """Read a report; keys this release does not know are ignored.
-
-    Raises ``FrameError`` if it is none.
-    """
+    """Decode a status report, ignoring unknown keys. Raise ``FrameError`` if it is malformed."""
     try:
         return _converter().structure(json.loads(report), NodeStatus)
     except (ValueError, TypeError, RecursionError, cattrs.BaseValidationError) as error:
-        raise FrameError(f"a node's report about itself can't be read: {error}") from error
+        raise FrameError(f"a node's status report can't be decoded: {error}") from error
 
 
 @functools.cache

@@ -1,13 +1,12 @@
-"""What a certificate says of its holder. Python's ``ssl`` tells neither what a key may be used for nor anything about
-one's own certificate, so both are read here from the bytes (X.509 in DER).
+"""Parses the identity, validity period and key usage from DER-encoded X.509 certificates.
 
-Who somebody is stands in one name and nowhere else, a URI among the certificate's alternative names; common names and
-names of hosts count for nothing::
+Python's ``ssl`` module exposes neither the extended key usage nor the local certificate, so both are parsed here.
+Signatures are not checked here: OpenSSL verifies a peer's certificate before it is trusted.
+
+The identity is a URI in the subject alternative names. Common names and host names are ignored::
 
     replog://CLUSTER/node/n1
     replog://CLUSTER/client/shop-1
-
-Never: judge a signature; OpenSSL has done that before anything here is believed.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ _SERVES: Final = bytes.fromhex("2b06010505070301")
 _URI_TAG: Final = 0x86
 _EXTENSIONS_TAG: Final = 0xA3
 _ISSUER, _VALIDITY, _SUBJECT = 3, 4, 5
-"""Their places among the fields of a certificate of version 3, the only one that has extensions."""
+"""The indexes of these fields in a version 3 certificate, the only version that has extensions."""
 _VERSION_TAG: Final = 0xA0
-"""The first field's, but in version 1, which lacks it."""
+"""The tag of the version field, which comes first. Version 1 certificates omit the field."""
 _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
 _NAME: Final = r"[A-Za-z0-9._-]{1,64}"
 _IDENTITY: Final = re.compile(rf"replog://([^/?#]+)/(node|client)/({_NAME})")
@@ -38,15 +37,15 @@ _IDENTITY: Final = re.compile(rf"replog://([^/?#]+)/(node|client)/({_NAME})")
 
 @attrs.frozen(kw_only=True)
 class Certificate:
-    """What counts of a certificate here.
+    """The fields of an X.509 certificate that replog uses.
 
-    Parameters
-    ----------
-    cluster: whose members and clients its holder is one of, by the name that the authority was given.
-    principal: who its holder is.
-    is_servers: whether somebody may be served with it, as extended key usage says: nodes' are, clients' are not.
-    valid_from, valid_until: in UTC.
-    issuer: the name of the authority that has signed it, in DER.
+    Attributes:
+        cluster: The cluster name in the identity URI, as given when the certificate authority (CA) was created.
+        principal: The identity of the certificate's holder.
+        is_servers: Whether the extended key usage allows server authentication. True for nodes, false for clients.
+        valid_from: The start of the validity period, in UTC.
+        valid_until: The end of the validity period, in UTC.
+        issuer: The DER-encoded name of the CA that signed the certificate.
     """
 
     cluster: str
@@ -61,14 +60,16 @@ class Certificate:
 
 
 def identity_uri(cluster: str, kind: Literal["node", "client"], name: str) -> str:
-    """The name that says who somebody is. Raises ``ValueError`` where there can't be one."""
+    """Return the identity URI for a node or client. Raise ``ValueError`` if ``name`` is invalid."""
     if not re.fullmatch(_NAME, name):
-        raise ValueError(f"{name!r:.100} is no name: it has up to 64 letters, digits, dots, dashes and underscores.")
+        raise ValueError(
+            f"{name!r:.100} is not a valid name. Use 1 to 64 letters, digits, dots, dashes or underscores."
+        )
     return f"replog://{quote(cluster, safe='')}/{kind}/{name}"
 
 
 def read_certificate(der: bytes) -> Certificate:
-    """Raises ``ValueError``: these bytes are no certificate, or name nobody, or several."""
+    """Parse a DER certificate. Raise ``ValueError`` if it is malformed or does not contain exactly one identity."""
     try:
         fields = _fields(der)
         valid_from, valid_until = (_time(*element) for element in _elements(fields[_VALIDITY][1]))
@@ -76,12 +77,12 @@ def read_certificate(der: bytes) -> Certificate:
         names = [name.decode("ascii") for tag, name in _sequence(extensions, _ALTERNATIVE_NAMES) if tag == _URI_TAG]
         usages = [usage for _, usage in _sequence(extensions, _KEY_USAGES)]
     except (IndexError, StopIteration, ValueError) as error:
-        raise ValueError("it is no X.509 certificate of version 3") from error
+        raise ValueError("it is not an X.509 version 3 certificate") from error
     found = [match for name in names if (match := _IDENTITY.fullmatch(name))]
     if len(found) != 1:
         raise ValueError(
             f"it names {len(found) or 'no'} {'identities' if found else 'identity'} among its alternative names; "
-            "it has to have one, like replog://CLUSTER/node/n1 (`replog cert` makes such)"
+            "it must have exactly one, like replog://CLUSTER/node/n1 (create certificates with `replog cert`)"
         )
     cluster, kind, name = found[0].groups()
     return Certificate(
@@ -95,7 +96,7 @@ def read_certificate(der: bytes) -> Certificate:
 
 
 def authority_end(der: bytes, name: bytes) -> datetime | None:
-    """Until when an authority's certificate is valid; None: it has another name, or is not understood here."""
+    """Return the expiry time of a CA certificate, or None if its subject is not ``name`` or it cannot be parsed."""
     try:
         fields = _fields(der)
         missing = fields[0][0] != _VERSION_TAG
@@ -111,7 +112,7 @@ def _fields(der: bytes) -> list[tuple[int, bytes]]:
 
 
 def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """Tag and content of each element, one behind the other."""
+    """Yield the tag and content of each consecutive DER element."""
     at = 0
     while at < len(der):
         tag, length = der[at], der[at + 1]
@@ -120,13 +121,13 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
             width = length & 0x7F
             length, at = int.from_bytes(der[at : at + width], "big"), at + width
         if at + length > len(der):
-            raise ValueError("an element is longer than what it is in")
+            raise ValueError("a DER element is longer than its container")
         yield tag, der[at : at + length]
         at += length
 
 
 def _extensions(der: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """By object identifier; whether one is critical stands between, and is OpenSSL's matter."""
+    """Yield the object identifier and value of each extension. The critical flag is left for OpenSSL to check."""
     for _, content in _elements(der):
         for _, extension in _elements(content):
             (_, identifier), *_, (_, value) = _elements(extension)

@@ -1,18 +1,13 @@
-"""TLS 1.3 under a link: bytes go in and come out, and a socket that speaks so.
+"""TLS 1.3 for links.
 
-``TlsChannel`` knows no socket. ``TlsSocket`` joins one with a non-blocking socket and is used like it, so a link over
-TLS is the same link; one without TLS has nothing to do with any of this.
+``TlsChannel`` is a sans-IO wrapper around OpenSSL. ``TlsSocket`` combines it with a non-blocking socket and has the
+same ``send`` and ``recv_into`` methods, so ``Link`` can use either. Neither class blocks, and neither passes
+application data before the handshake is complete. Input is read in bounded chunks, because an OpenSSL buffer never
+shrinks once it has grown.
 
-What is received is read in pieces that a buffer of OpenSSL's need not grow for: it would keep its size.
-
-Never: let a byte through before the handshake is done; wait.
-
-Where the records of a TLS stream begin and end, so that nobody is given more of them at a time than is done soon.
-
-What a record holds is encrypted, and one that asks for new keys costs fifty times as much as one that brings a byte.
-OpenSSL goes through all that it is given, and says nothing of them.
-
-Never: look at more than a record's head.
+``Records`` tracks TLS record boundaries to limit how many records OpenSSL processes in one call. OpenSSL processes all
+the input it is given and does not report key updates, each of which costs fifty times as much as a one-byte data
+record.
 """
 
 from __future__ import annotations
@@ -29,20 +24,20 @@ RECORDS_AT_ONCE_MAX: Final = 64
 
 
 class Records:
-    """Of one direction, from the end of the handshake on."""
+    """Counts the TLS records in one direction after the handshake, reading only their headers."""
 
     def __init__(self) -> None:
         self._head = b""
         self._rest_bytes = 0
         self._is_inside = False
         self.begun = 0
-        """How many there were."""
+        """The number of records seen so far."""
 
     def end_of_piece(self, data: memoryview, start: int, end: int) -> int:
-        """Up to where ``data``, from ``start`` on, holds no more records than may be gone through at once."""
+        """Return the end offset of the next chunk from ``start`` that has at most ``RECORDS_AT_ONCE_MAX`` records."""
         at = start
         if not self._is_inside and end - at > HEAD_BYTES and data[at + 3] * 256 + data[at + 4] == end - at - HEAD_BYTES:
-            self.begun += 1  # just one, as nearly always
+            self.begun += 1  # the common case: exactly one record
             return end
         for _ in range(RECORDS_AT_ONCE_MAX):
             at += self._rest_bytes
@@ -64,69 +59,73 @@ class Records:
 
 
 TLS_CHUNK_BYTES: Final = 64 * 1024
-"""So much is encrypted, or received, at a time."""
+"""The most bytes that are encrypted or received in one step."""
 _RECORD_HEAD_BYTES: Final = 5
 HANDSHAKE_RECORDS_MAX: Final = 64
-"""Each costs a call of OpenSSL. A handshake has about five; a stranger may cut his into a hundred thousand."""
+"""The most records in a handshake. It normally has about five, but an attacker could split it into 100,000."""
 SILENT_RECORDS_MAX: Final = 64
-"""Of one link, as long as it lasts: a farewell, new keys. No end of ours asks for any."""
-CUT_OFF: Final = "cut off without a farewell"
+"""The most records without data, such as key updates, on one link. replog itself never requests key updates."""
+CUT_OFF: Final = "the connection was cut off without a TLS close_notify"
 
-_SIGNS: Final = {
+_REASON_MESSAGES: Final = {
     "CERTIFICATE_VERIFY_FAILED": "its certificate is not accepted here: {detail}",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate; give it one (`replog cert` makes them)",
-    "CERTIFICATE_REQUIRED": "the other end wants a certificate, and none was shown",
-    "ALERT_UNKNOWN_CA": "the other end does not know the authority (CA) of this certificate: its `ca` file lacks it",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate; create one for it with `replog cert`",
+    "CERTIFICATE_REQUIRED": "the other end requires a certificate, but none was presented",
+    "ALERT_UNKNOWN_CA": "the other end does not know the authority (CA) of this certificate; add it to its `ca` file",
     "ALERT_CERTIFICATE_EXPIRED": "the other end says that this certificate has expired, or is not valid yet; renew it, "
     "and compare the clocks",
     "ALERT_BAD_CERTIFICATE": "the other end does not accept this certificate, and its log says why",
-    "ALERT_UNSUPPORTED_CERTIFICATE": "the other end does not take this certificate for a node's, but for a client's",
+    "ALERT_UNSUPPORTED_CERTIFICATE": "the other end requires a node certificate, but this is a client certificate",
     "ALERT_PROTOCOL_VERSION": "the other end does not speak TLS 1.3",
     "UNSUPPORTED_PROTOCOL": "the other end does not speak TLS 1.3",
-    "WRONG_VERSION_NUMBER": "what came is no TLS",
-    "PACKET_LENGTH_TOO_LONG": "what came is no TLS",
-    "RECORD_LAYER_FAILURE": "what came was changed on the way, or is no TLS",
-    "DECRYPTION_FAILED_OR_BAD_RECORD_MAC": "what came was changed on the way, or is no TLS",
+    "WRONG_VERSION_NUMBER": "the received data is not TLS",
+    "PACKET_LENGTH_TOO_LONG": "the received data is not TLS",
+    "RECORD_LAYER_FAILURE": "the received data was modified in transit, or is not TLS",
+    "DECRYPTION_FAILED_OR_BAD_RECORD_MAC": "the received data was modified in transit, or is not TLS",
 }
-"""What OpenSSL's reasons mean, by a part of their names."""
-_STEPS: Final = {
+"""Messages for OpenSSL errors, keyed by a substring of the reason code."""
+_VERIFY_MESSAGES: Final = {
     9: "it is not valid yet; compare the clocks",
     10: "it has expired; renew it, and compare the clocks",
-    18: "it is signed by nobody but its holder",
+    18: "it is self-signed",
     19: "its authority (CA) is not in the `ca` file of this end",
     20: "its authority (CA) is not in the `ca` file of this end",
-    26: "it is for clients, and a node's is wanted",
+    26: "it is a client certificate, but a node certificate is required",
 }
-"""What OpenSSL finds wrong with a certificate, by its number (X509_V_ERR_...): its words change with its versions."""
+"""Messages for certificate errors, keyed by X509_V_ERR number because OpenSSL's texts vary between versions."""
 
 
 class TlsError(OSError):
-    """One end does not accept the other, or what came is no TLS; says what to look at."""
+    """One end rejected the other, or the received data is not valid TLS. The message says what to check."""
 
 
 class HungUp(TlsError):
-    """The other end ended the link within the handshake, as one does that speaks no TLS."""
+    """The other end closed the connection during the TLS handshake, which is typical of an end without TLS."""
 
 
 class TlsChannel:
-    """One side of a connection."""
+    """One end of a TLS connection, operating on memory buffers instead of a socket."""
 
     def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self.put: Final[Callable[[bytes | memoryview], int]] = self._incoming.write
-        """Takes what came from the other end."""
+        """Feed in encrypted bytes received from the other end."""
         self.take: Final[Callable[[], bytes]] = self._outgoing.read
-        """Returns what the other end is to be sent."""
+        """Return the encrypted bytes that are ready to send to the other end."""
         self.encrypt: Final[Callable[[bytes | memoryview], int]] = self._tls.write
-        """Returns how much of it was taken."""
+        """Encrypt plaintext and return the number of bytes consumed."""
         self.records_read = 0
-        """Those that brought something."""
+        """The number of received records that contained application data."""
         self.is_over = False
-        """Whether the other end has said farewell."""
+        """Whether the other end has sent a TLS close_notify alert."""
 
     def shake_hands(self) -> bool:
-        """As far as what has come allows; whether it is done. Raises ``TlsError``; what is taken then says why."""
+        """Advance the handshake with the input received so far, and return whether it is complete.
+
+        Raises:
+            TlsError: The handshake failed. ``take`` then returns the alert to send to the other end.
+        """
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -137,11 +136,14 @@ class TlsChannel:
 
     @property
     def certificate(self) -> bytes:
-        """The other end's, verified."""
+        """The other end's verified certificate, in DER."""
         return self._tls.getpeercert(binary_form=True) or b""
 
     def decrypt_into(self, buffer: memoryview) -> int:
-        """All that is whole of what came; 0: nothing is, or ``is_over``. Raises ``TlsError``."""
+        """Decrypt all complete records into ``buffer`` and return the number of bytes written.
+
+        The result is 0 if no record is complete or ``is_over`` is set. Invalid data raises ``TlsError``.
+        """
         total = 0
         try:
             while self._incoming.pending:
@@ -158,13 +160,13 @@ class TlsChannel:
         return total
 
     def say_farewell(self) -> None:
-        """So that the other end knows that nothing was cut off."""
-        with suppress(ssl.SSLError):  # it waits for an answer that nobody will read
+        """Queue a TLS close_notify alert, so that the other end knows that the stream was not truncated."""
+        with suppress(ssl.SSLError):  # unwrap expects a reply, which is never read
             self._tls.unwrap()
 
 
 class _Scratch(threading.local):
-    """Where the links of one thread receive what is still encrypted."""
+    """A buffer for encrypted input that all links of a thread share."""
 
     def __init__(self) -> None:
         self.received = memoryview(bytearray(TLS_CHUNK_BYTES))
@@ -174,16 +176,16 @@ _scratch = _Scratch()
 
 
 class TlsSocket:
-    """A connected, non-blocking socket whose bytes are encrypted."""
+    """A TLS wrapper around a connected, non-blocking socket."""
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, is_server: bool) -> None:
         self._sock = sock
         self._channel = TlsChannel(context, is_server=is_server)
         self._received = _scratch.received
         self._encrypted: bytes | memoryview = b""
-        """What the socket has not taken yet."""
+        """Encrypted bytes that the socket has not accepted yet."""
         self._encrypted_count = 0
-        """How much was to be sent with it."""
+        """The number of plaintext bytes that the pending encrypted bytes represent."""
         self._head = b""
         self._record_rest_bytes = 0
         self._records_begun = 0
@@ -192,9 +194,10 @@ class TlsSocket:
         self.bytes_received = 0
 
     def shake_hands(self) -> bool:
-        """As far as what has come allows; whether it is done. To be called again when the socket is readable.
+        """Advance the handshake and return whether it is complete. If not, call again when the socket is readable.
 
-        Raises ``TlsError``; the other end has been told.
+        Raises:
+            TlsError: The handshake failed. Any resulting alert has been sent to the other end.
         """
         try:
             while not self._channel.shake_hands():
@@ -210,21 +213,22 @@ class TlsSocket:
 
     @property
     def certificate(self) -> bytes:
-        """The other end's, verified."""
+        """The other end's verified certificate, in DER."""
         return self._channel.certificate
 
     def _receive_of_handshake(self) -> bool:
-        """A part of one record and nothing behind it: who waits for the socket would not hear of what was taken out of
-        it. Whether anything was there.
+        """Read at most to the end of the current handshake record, and return whether any data was available.
+
+        Reading further could consume application data, for which the socket would then never become readable.
         """
         if self._records_begun > HANDSHAKE_RECORDS_MAX:
-            raise TlsError(f"its handshake comes in more than {HANDSHAKE_RECORDS_MAX} pieces, as no honest one does")
+            raise TlsError(f"its TLS handshake has more than the limit of {HANDSHAKE_RECORDS_MAX} records")
         try:
             data = self._sock.recv(self._record_rest_bytes or _RECORD_HEAD_BYTES - len(self._head))
         except BlockingIOError:
             return False
         if not data:
-            raise HungUp("the other end ended the link within the handshake: does it speak TLS?")
+            raise HungUp("the other end closed the connection during the handshake: does it speak TLS?")
         if self._record_rest_bytes:
             self._record_rest_bytes -= len(data)
         else:
@@ -237,7 +241,7 @@ class TlsSocket:
         return True
 
     def send(self, data: bytes | memoryview) -> int:
-        """How much has left; what has not is to be given again, first."""
+        """Encrypt and send ``data``, and return the bytes consumed. The next call must start with the remainder."""
         sent = 0
         while sent < len(data):
             if not self._encrypted_count:
@@ -249,7 +253,7 @@ class TlsSocket:
         return sent
 
     def _flush(self) -> bool:
-        """Whether the socket has taken everything."""
+        """Send pending encrypted bytes, and return whether the socket accepted all of them."""
         while encrypted := self._encrypted or self._channel.take():
             self._encrypted = encrypted
             try:
@@ -261,13 +265,14 @@ class TlsSocket:
         return True
 
     def recv_into(self, buffer: memoryview) -> int:
-        """How much came; 0: the other end has said farewell. ``buffer`` is larger than a piece and a record.
+        """Receive and decrypt data, and return its length, or 0 after a TLS close_notify alert.
 
-        Raises
-        ------
-        BlockingIOError: nothing, or nothing whole.
-        ConnectionResetError: there is no other end, and it has said no farewell.
-        TlsError: what came is no TLS, or the other end does not accept this one.
+        ``buffer`` must be larger than ``TLS_CHUNK_BYTES`` plus one record.
+
+        Raises:
+            BlockingIOError: No complete record is available.
+            ConnectionResetError: The connection closed without a close_notify alert.
+            TlsError: The data is not valid TLS, or the other end rejected this end's certificate.
         """
         count = self._sock.recv_into(self._received)
         if not count:
@@ -282,24 +287,24 @@ class TlsSocket:
             channel.put(received[start:end] if end - start < count else received)
             total += channel.decrypt_into(buffer[total:] if total else buffer)
             if records.begun > channel.records_read + SILENT_RECORDS_MAX:
-                raise TlsError("the other end asks for new keys again and again, or says nothing in many records")
+                raise TlsError("the other end sent too many TLS key updates or empty records")
             start = end
         if not total and not self._channel.is_over:
             raise BlockingIOError
         return total
 
     def say_farewell(self) -> None:
-        """If the socket takes it at once; it is closed next."""
+        """Send a TLS close_notify alert before closing, if the socket accepts it without blocking."""
         with suppress(OSError, ValueError):
             self._channel.say_farewell()
             self._flush()
 
 
 def in_words(error: ssl.SSLError) -> str:
-    """What OpenSSL says, as an operator would."""
-    detail = _STEPS.get(getattr(error, "verify_code", 0), getattr(error, "verify_message", ""))
+    """Return a description of an OpenSSL error for operators."""
+    detail = _VERIFY_MESSAGES.get(getattr(error, "verify_code", 0), getattr(error, "verify_message", ""))
     reason = error.reason or str(error)
-    for sign, words in _SIGNS.items():
-        if sign in reason:
+    for reason_part, words in _REASON_MESSAGES.items():
+        if reason_part in reason:
             return words.format(detail=detail)
     return f"TLS failed: {reason.lower().replace('_', ' ')}"

@@ -1,9 +1,9 @@
-"""What this end shows over TLS, and whom it believes: three files, which may change while it runs.
+"""Loads and reloads the certificate, private key and CA file for mutual TLS.
 
-Everybody shows a certificate of the cluster's own authority, and ``certificate`` says whom it names. Names of hosts are
-not looked at, so a node may move.
+Every node and client presents a certificate from the cluster's certificate authority (CA). The identity comes from the
+certificate's URI (see ``certificate``). Host names are not checked, so a node can change its address.
 
-Never: go on with half of what changed; log or raise anything of a key.
+A reload replaces all three files together or none of them. Key material never appears in logs or errors.
 """
 
 from __future__ import annotations
@@ -25,38 +25,40 @@ from .handshake_scheduler import HandshakeScheduler
 
 MODES: Final = ("off", "accept-both", "required")
 FOLDER_FILES: Final = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
-"""How the three are called in a folder of their own: as Kubernetes and cert-manager call them, too."""
+"""The file names in a TLS directory. They match the names that Kubernetes and cert-manager use."""
 FOLDER_VARIABLE: Final = "REPLOG_TLS"
-"""Names the folder that clients use which are told nothing else."""
+"""The environment variable that names the TLS directory for clients without explicit TLS options."""
 
 
 class OutOfTime(ConfigError):
-    """A certificate is not valid by this machine's clock, and may be at the next start: a clock is set late, and files
-    are renewed by others."""
+    """A certificate is expired or not yet valid according to the local clock.
+
+    A later start may succeed, once the clock has been set or the certificate has been renewed.
+    """
 
     exit_code = 3
 
 
 def _text(_options: object, attribute: attrs.Attribute[str], value: object) -> None:
     if not isinstance(value, str):
-        raise TypeError(f"{attribute.name} is a path, as text or a pathlib.Path, not {value!r:.100}")
+        raise TypeError(f"{attribute.name} must be a path (str or pathlib.Path), not {value!r:.100}")
 
 
 def _mode(_options: object, _attribute: object, value: str) -> None:
     if value not in MODES:
-        raise ValueError(f"mode is one of {', '.join(MODES)}, not {value!r:.100}")
+        raise ValueError(f"mode must be one of {', '.join(MODES)}, not {value!r:.100}")
 
 
 def whole_path(path: str | Path) -> Path:
-    """Named from the root, so that it stays the same when the program changes its working directory."""
+    """Return ``path`` as an absolute path, so that it stays valid if the working directory changes."""
     try:
         return Path(path).absolute()
-    except FileNotFoundError:  # the working directory is gone, and whoever opens the file says so
+    except FileNotFoundError:  # the working directory was deleted; opening the file will report the error
         return Path(path)
 
 
 def _as_text(path: str | Path) -> str:
-    """They are read again when they are renewed."""
+    """Convert a path to an absolute string, because the file is read again when it is renewed."""
     if isinstance(path, Path) or (path and isinstance(path, str)):
         return str(whole_path(path))
     return path
@@ -64,21 +66,20 @@ def _as_text(path: str | Path) -> str:
 
 @attrs.frozen(kw_only=True)
 class TlsOptions:
-    """Whether links are encrypted, and the files for it, in PEM.
+    """The TLS mode and the paths of the PEM files for mutual TLS.
 
-    Raises
-    ------
-    ValueError: some of the three files are named and not all, or TLS is wanted and they are not.
+    Raises:
+        ValueError: Only some of the three files are given, or ``mode`` enables TLS and none is given.
     """
 
     certificate: str = attrs.field(default="", converter=_as_text, validator=_text)
-    """This end's certificate, and whatever stands between it and the authority."""
+    """The path of this end's certificate, followed by any intermediate certificates."""
     key: str = attrs.field(default="", converter=_as_text, validator=_text)
-    """Its private key, not encrypted; a file that only its owner may read."""
+    """The path of the unencrypted private key. Only the file's owner may have access to it."""
     ca: str = attrs.field(default="", converter=_as_text, validator=_text)
-    """The authorities that are believed; two of them while one takes the place of the other."""
+    """The path of the trusted CA certificates. During a CA rotation, the file holds both the old and the new one."""
     mode: str = attrs.field(validator=_mode)
-    """``required``, or ``accept-both`` while a cluster is switched over, or ``off``."""
+    """``required``, ``off``, or ``accept-both`` while migrating a cluster to or from TLS."""
 
     @mode.default
     def _mode_by_files(self) -> str:
@@ -91,18 +92,18 @@ class TlsOptions:
 
     @classmethod
     def in_folder(cls, folder: str | Path) -> TlsOptions:
-        """The files of a folder that ``replog cert`` made, or one with the same names in it."""
+        """Return options for a directory that contains tls.crt, tls.key and ca.crt, as ``replog cert`` creates."""
         return cls(**{name: str(Path(folder) / file) for name, file in FOLDER_FILES.items()})
 
 
 TLS_OFF: Final = TlsOptions()
 TlsChoice: TypeAlias = TlsOptions | str | Path | None
-"""What a client may be told: options, a folder, or nothing; then a variable may name a folder."""
+"""A client's ``tls`` argument: options, a TLS directory, or None to use the REPLOG_TLS environment variable."""
 
 
 @attrs.frozen(kw_only=True)
 class _Files:
-    """The three as they were read."""
+    """The loaded content of the certificate, key and CA files."""
 
     own: Certificate
     serving: ssl.SSLContext
@@ -111,18 +112,19 @@ class _Files:
 
     @property
     def valid_until(self) -> datetime:
-        """Whichever ends first, the certificate or the authority that has signed it; an intermediate one is unknown."""
+        """The expiry time of the certificate or its issuing CA, whichever is earlier. Intermediates are ignored."""
         ends = [authority_end(der, self.own.issuer) for der in self.serving.get_ca_certs(binary_form=True)]
         return min(self.own.valid_until, max(filter(None, ends), default=self.own.valid_until))
 
 
 def credentials_of(tls: TlsChoice | Credentials) -> Credentials | None:
-    """None: nothing is encrypted. Credentials stay as they are: a node that runs looks after its own.
+    """Load the credentials that ``tls`` selects, or return None if TLS is off.
 
-    Raises
-    ------
-    TypeError: that is no choice.
-    ConfigError: the files can't be used.
+    A ``Credentials`` object is returned unchanged, because a running node reloads its own files.
+
+    Raises:
+        TypeError: ``tls`` has an unsupported type.
+        ConfigError: The files cannot be used.
     """
     if isinstance(tls, Credentials):
         return tls
@@ -132,50 +134,48 @@ def credentials_of(tls: TlsChoice | Credentials) -> Credentials | None:
         tls = TlsOptions.in_folder(tls)
     if not isinstance(tls, TlsOptions):
         files = ", ".join(FOLDER_FILES.values())
-        raise TypeError(f"tls is a folder with {files}, or a replog.TlsOptions, not {tls!r:.100}")
+        raise TypeError(f"tls must be a directory with {files}, or a replog.TlsOptions, not {tls!r:.100}")
     return None if tls.mode == "off" else Credentials(tls)
 
 
 def read_once(tls: TlsChoice | Credentials) -> Credentials | TlsOptions:
-    """The same choice for many questions, which then need not read the files each.
+    """Load the TLS files once, and return a ``tls`` argument that many requests can share.
 
-    Raises what ``credentials_of`` raises: before any of them is asked, and by itself.
+    This raises the errors of ``credentials_of`` once, before any request is sent.
     """
     return credentials_of(tls) or TLS_OFF
 
 
 class Credentials:
-    """Made once a node or client, and asked for every link.
+    """The TLS contexts of one node or client, shared by all of its links.
 
-    Parameters
-    ----------
-    is_of_node: files that are read again have to be the same node's of the same cluster. A client may get another
-        name, and goes where its cluster was restored.
+    Args:
+        is_of_node: Whether reloaded files must have the same identity and cluster. A client's may change, for example
+            when it moves to a restored cluster.
 
-    Raises
-    ------
-    ConfigError: a file can't be read, is none of its kind, or does not fit the others.
+    Raises:
+        ConfigError: A file is unreadable or malformed, or does not match the other files.
     """
 
     def __init__(self, options: TlsOptions, *, is_of_node: bool = False) -> None:
         self._options = options
         self._is_of_node = is_of_node
-        self.seen = self._used = self._look()
-        """Something that changes with the files, as they were looked at last and as they are used."""
+        self.seen = self._used = self._stat_files()
+        """Fingerprints of the files' metadata at the last check (``seen``) and at the last successful load."""
         try:
             self._files = self._read()
-        except ConfigError as error:  # others write the files, one after the other
+        except ConfigError as error:  # another process may be replacing the files one by one
             raise error.passing() from error.__cause__
         self.handshakes = HandshakeScheduler()
 
     @property
     def own(self) -> Certificate:
-        """What this end shows."""
+        """The certificate that this end presents."""
         return self._files.own
 
     @property
     def valid_until(self) -> datetime:
-        """From then on nobody believes what this end shows."""
+        """The time after which other ends reject this end's certificate."""
         return self._files.valid_until
 
     @property
@@ -183,18 +183,17 @@ class Credentials:
         return self._options.mode == "required"
 
     def context(self, *, is_server: bool) -> ssl.SSLContext:
-        """For a link that begins now."""
+        """Return the current SSL context for a new connection."""
         return self._files.serving if is_server else self._files.dialling
 
     def reload(self) -> Literal["same", "renewed", "other authorities"]:
-        """Read the files again if they have changed, and say what that means.
+        """Reload the files if they have changed, and return the kind of change.
 
-        Raises
-        ------
-        ConfigError: they can't be used, or are somebody else's; what was read before stays. They may do at the next
-            look as they are: when the clock has come to their time, or there is a descriptor again.
+        Raises:
+            ConfigError: The files are unusable or have another identity. The previous credentials stay in use. The same
+                files may load later, once the certificate becomes valid or a file descriptor is available.
         """
-        self.seen = self._look()
+        self.seen = self._stat_files()
         if self.seen == self._used:
             return "same"
         files = self._read()
@@ -205,20 +204,22 @@ class Credentials:
         return "renewed" if self._files.authorities == before.authorities else "other authorities"
 
     def _check_holder(self, found: Certificate) -> None:
-        """Links that stand ask for no certificate: a wrong one would be noticed when they are gone, by all of them."""
+        """Reject a certificate with another identity. Open links would hide the mistake until they reconnect."""
         own = self.own
         if (found.cluster, found.principal) != (own.cluster, own.principal):
             raise ConfigError(
-                f"[tls] {self._options.certificate} is the certificate of {found} by now, and this is {own}: copy its "
-                "own files there."
+                f"[tls] {self._options.certificate} is now the certificate of {found}, but this node is {own}. "
+                "Restore this node's own certificate and key."
             )
 
     def recognise(self, der: bytes, *, is_server: bool) -> Principal:
-        """Who holds a certificate that OpenSSL has verified. Raises ``TlsError``: nobody who has a part here.
+        """Return the identity in a peer's certificate, which OpenSSL has already verified.
 
-        Parameters
-        ----------
-        is_server: whether this end was dialled.
+        Args:
+            is_server: Whether this end accepted the connection.
+
+        Raises:
+            TlsError: The certificate has no valid identity, belongs to another cluster or has the wrong role.
         """
         try:
             found = read_certificate(der)
@@ -226,18 +227,18 @@ class Credentials:
             raise TlsError(f"its certificate can't be used: {error}") from error
         if found.cluster != self.own.cluster:
             raise TlsError(
-                f"its certificate is {found.principal}'s of cluster {found.cluster}, and this end belongs to "
-                f"{self.own.cluster}: one of the two has a wrong address or a wrong certificate"
+                f"its certificate is for {found.principal} of cluster {found.cluster}, but this end belongs to "
+                f"{self.own.cluster}; check the address and the certificates of both ends"
             )
         if found.principal.kind == "node" and not found.is_servers:
             raise TlsError(f"its certificate names {found.principal}, but is for clients only (extended key usage)")
         if found.principal.kind != "node" and not is_server:
-            raise TlsError(f"its certificate is {found.principal}'s, and no node's")
+            raise TlsError(f"its certificate is for {found.principal}, but a node certificate is required")
         return found.principal
 
     # --- files ---
 
-    def _look(self) -> tuple[object, ...]:
+    def _stat_files(self) -> tuple[object, ...]:
         return tuple(_stamp(getattr(self._options, name)) for name in FOLDER_FILES)
 
     def _read(self) -> _Files:
@@ -249,21 +250,21 @@ class Credentials:
             raise OutOfTime(
                 f"[tls] {options.certificate} is valid from {own.valid_from:%Y-%m-%d %H:%M} to "
                 f"{own.valid_until:%Y-%m-%d %H:%M} UTC, and now it is {now:%Y-%m-%d %H:%M}: renew it (`replog cert "
-                "renew`), or set the clock right."
+                "renew`), or correct the clock."
             )
         serving, dialling = (_context(options, authorities, is_server=is_server) for is_server in (True, False))
         return _Files(own=own, serving=serving, dialling=dialling, authorities=authorities)
 
 
 def certificate_in(path: str) -> Certificate:
-    """The first certificate of a file, its holder's own. Raises ``ConfigError``."""
+    """Return the first certificate in a PEM file, which is the leaf. Raise ``ConfigError`` if it is unusable."""
     pem = _bytes_of(path).decode("ascii", "replace")
     begin, end = pem.find(ssl.PEM_HEADER), pem.find(ssl.PEM_FOOTER)
     try:
         return read_certificate(ssl.PEM_cert_to_DER_cert(pem[max(0, begin) : end + len(ssl.PEM_FOOTER)]))
     except ValueError as error:
-        reason = f": {error}" if end >= 0 else ": it is no PEM"
-        raise ConfigError(f"[tls] {path} is no certificate that can be used{reason}.") from error
+        reason = f": {error}" if end >= 0 else ": it is not in PEM format"
+        raise ConfigError(f"[tls] {path} is not a usable certificate{reason}.") from error
 
 
 def _bytes_of(path: str) -> bytes:
@@ -282,26 +283,26 @@ def _stamp(path: str) -> tuple[int, ...]:
 
 
 def check_key(path: str) -> None:
-    """Whoever may read a node's key is that node. Raises ``ConfigError``."""
+    """Raise ``ConfigError`` if other users can access the private key, since they could impersonate its owner."""
     try:
         mode = os.stat(path).st_mode
     except OSError as error:
         raise ConfigError(f"[tls] {path} can't be read: {error.strerror}.") from error
     if mode & 0o077:
-        raise ConfigError(f"others may read the private key {path}; let its owner alone: chmod 600 {path}")
+        raise ConfigError(f"other users can access the private key {path}. Restrict it to its owner: chmod 600 {path}")
 
 
 def _context(options: TlsOptions, authorities: bytes, *, is_server: bool) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # who it is says the certificate's own name: ``recognise``
+    context.check_hostname = False  # ``recognise`` checks the identity URI instead
     context.verify_mode = ssl.CERT_REQUIRED
     if is_server:
-        context.num_tickets = 0  # each link is verified anew, by the authorities that count then
+        context.num_tickets = 0  # no resumption: verify each connection against the current CAs
     try:
         context.load_verify_locations(cadata=authorities.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
-        raise ConfigError(f"[tls] {options.ca} holds no certificates of authorities, in PEM.") from error
+        raise ConfigError(f"[tls] {options.ca} contains no CA certificates in PEM format.") from error
     try:
         context.load_cert_chain(options.certificate, options.key, password=_no_password)
     except (ssl.SSLError, OSError, ValueError) as error:
@@ -312,5 +313,5 @@ def _context(options: TlsOptions, authorities: bytes, *, is_server: bool) -> ssl
 
 
 def _no_password() -> str:
-    """Without it OpenSSL would ask at the terminal."""
+    """Reject an encrypted key. Without this callback, OpenSSL would prompt for a password on the terminal."""
     raise ValueError("the key is encrypted")

@@ -1,9 +1,8 @@
-"""Whose handshake goes on next: one step at a time, and hosts in turn.
+"""Runs TLS handshake steps one at a time, round-robin between remote hosts.
 
-A step is a millisecond of work, and whoever asks for it has shown nothing yet. So everything else has room between two
-of them, and however many handshakes one host has begun, another one waits for one step of his at most.
-
-Never: let a link wait that is closed.
+A step costs about a millisecond of CPU time, and the remote end is not authenticated yet. Other tasks therefore get to
+run between steps. However many handshakes one host starts, it delays another host's step by at most one step. Closed
+links are skipped.
 """
 
 from __future__ import annotations
@@ -17,8 +16,8 @@ import anyio
 import anyio.lowlevel
 
 
-class Shaking(Protocol):
-    """A link within its handshake."""
+class HandshakingLink(Protocol):
+    """The interface that the scheduler needs from a link during its TLS handshake."""
 
     is_closed: bool
 
@@ -27,47 +26,47 @@ class Shaking(Protocol):
 
 
 class HandshakeScheduler:
-    """Of all links with the same credentials."""
+    """Schedules the TLS handshake steps of all links that share one set of credentials."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, deque[tuple[Shaking, anyio.Event]]] = {}
-        """By host, the next one first."""
-        self._whose: Shaking | None = None
+        self._waiting: dict[str, deque[tuple[HandshakingLink, anyio.Event]]] = {}
+        """The waiting links of each remote host. The first host is served next."""
+        self._current: HandshakingLink | None = None
 
     @asynccontextmanager
-    async def turn(self, link: Shaking) -> AsyncIterator[None]:
-        """For one step of a link's handshake; at once if it has been closed, which is for the caller to see."""
+    async def turn(self, link: HandshakingLink) -> AsyncIterator[None]:
+        """Wait until ``link`` may run one handshake step. A closed link is let through, so the caller must check."""
         try:
-            if self._whose is None:
-                self._whose = link
+            if self._current is None:
+                self._current = link
                 await anyio.lowlevel.checkpoint()
             else:
                 await self._wait(link)
             yield
         finally:
-            if self._whose is link:
+            if self._current is link:
                 self._pass_on()
 
-    async def _wait(self, link: Shaking) -> None:
+    async def _wait(self, link: HandshakingLink) -> None:
         host, is_next = link.peer_address.rpartition(":")[0], anyio.Event()
         self._waiting.setdefault(host, deque()).append((link, is_next))
         try:
             await is_next.wait()
         finally:
             if not is_next.is_set():
-                line = self._waiting[host]
-                line.remove((link, is_next))
-                if not line:
+                queue = self._waiting[host]
+                queue.remove((link, is_next))
+                if not queue:
                     del self._waiting[host]
 
     def _pass_on(self) -> None:
-        self._whose = None
-        while self._waiting and self._whose is None:
+        self._current = None
+        while self._waiting and self._current is None:
             host = next(iter(self._waiting))
-            line = self._waiting.pop(host)
-            link, is_next = line.popleft()
-            if line:
-                self._waiting[host] = line
+            queue = self._waiting.pop(host)
+            link, is_next = queue.popleft()
+            if queue:
+                self._waiting[host] = queue
             if not link.is_closed:
-                self._whose = link
+                self._current = link
             is_next.set()

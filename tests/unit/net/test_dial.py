@@ -242,7 +242,7 @@ async def test_who_connects_and_does_not_greet_may_hang_or_be_far_away() -> None
     """Nobody here can tell which; a process that hangs on a near machine is left as soon as ever."""
     with (
         socket.create_server((LIVE, 0)) as listener,
-        pytest.raises(TimeoutError, match=r"0\.1 s: .*the way there is slow"),
+        pytest.raises(TimeoutError, match=r"0\.1 s: .*the network is slow"),
     ):
         await dial(f"{LIVE}:{listener.getsockname()[1]}", b"", "", timeout_s=0.1)
 

@@ -26,7 +26,7 @@ async def test_a_node_answers_about_itself() -> None:
         ("hangs_up", "closed the connection"),
         ("resets", "closed the connection"),
         ("refuses", "too many connections"),
-        ("babbles", "these bytes are no frame: is something else speaking to this port?"),
+        ("babbles", "the received bytes are not a replog frame; check whether another program uses this port"),
     ],
 )
 async def test_why_there_is_no_answer_is_said_in_words(mood: str, problem: str) -> None:

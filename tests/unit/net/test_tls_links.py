@@ -130,7 +130,7 @@ async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
             await node.receive()
     async with linked(certificates) as (node, client):
         client._sock.shutdown(socket.SHUT_RDWR)
-        with pytest.raises(LinkClosed, match="cut off without a farewell") as caught:
+        with pytest.raises(LinkClosed, match="cut off without a TLS close_notify") as caught:
             await node.receive()
         assert not isinstance(caught.value, Untrusted)
 
@@ -143,7 +143,7 @@ async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> No
         assert before >= 0
         assert client.is_closed
         client.close()
-        with pytest.raises(LinkClosed, match="cut off without a farewell"):
+        with pytest.raises(LinkClosed, match="cut off without a TLS close_notify"):
             await node.receive()
 
 
@@ -172,7 +172,7 @@ def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
     assert credentials.reload() == "same"
     before, good = credentials.context(is_server=True), Path(options.certificate).read_bytes()
     Path(options.certificate).write_text("half a cert")
-    with pytest.raises(Exception, match="no certificate that can be used"):
+    with pytest.raises(Exception, match="not a usable certificate"):
         credentials.reload()
     assert credentials.context(is_server=True) is before
     time.sleep(0.01)  # so that the file's time differs
@@ -197,7 +197,11 @@ def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
         credentials = Credentials(TlsOptions.in_folder(shown), is_of_node=is_of_node)
         before = credentials.own
         shutil.copytree(copied, shown, dirs_exist_ok=True)
-        with pytest.raises(ConfigError, match=f"this is {before}: copy its own files") if is_of_node else nullcontext():
+        with (
+            pytest.raises(ConfigError, match=f"node is {before}. Restore this node's own")
+            if is_of_node
+            else nullcontext()
+        ):
             credentials.reload()
         assert (credentials.own == before) == is_of_node
         shutil.rmtree(shown)
@@ -239,7 +243,7 @@ def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificat
     node = TlsSocket(
         here, Credentials(TlsOptions.in_folder(certificates / "n1")).context(is_server=True), is_server=True
     )
-    with here, there, pytest.raises(TlsError, match="in more than 64 pieces"):
+    with here, there, pytest.raises(TlsError, match="more than the limit of 64 records"):
         node.shake_hands()
     assert node.bytes_received < 500
 
@@ -256,7 +260,7 @@ def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates:
         context = Credentials(TlsOptions.in_folder(certificates / "ops")).context(is_server=False)
         client = TlsSocket(there, context, is_server=False)
         assert [client.shake_hands(), node.shake_hands(), client.shake_hands(), node.shake_hands()] == [0, 0, 1, 1]
-        with pytest.raises(TlsError, match="asks for new keys again and again"):
+        with pytest.raises(TlsError, match="too many TLS key updates"):
             client.recv_into(memoryview(bytearray(2**18)))
 
 

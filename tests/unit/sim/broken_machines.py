@@ -1,4 +1,4 @@
-"""State machines with a defect that the simulator has to find, named on its command line as any other."""
+"""State machines with defects that the simulator must detect. Tests select them with ``module:Class``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Dice(StateMachine):
-    """Not deterministic: every replica throws its own."""
+    """A nondeterministic state machine: each replica stores its own random number."""
 
     def apply(self, state: State, command: Command) -> bytes:
         state.put(b"eyes", b"%d" % random.SystemRandom().randrange(1 << 30))
@@ -20,7 +20,7 @@ class Dice(StateMachine):
 
 
 class Counter(StateMachine):
-    """As it should be."""
+    """A correct counter."""
 
     def apply(self, state: State, command: Command) -> bytes:
         total = int(state.get(b"total", b"0") or b"0") + 1
@@ -32,7 +32,7 @@ class Counter(StateMachine):
 
 
 class Remembers(Counter):
-    """Keeps in itself what it has put, and does not notice when its state is replaced."""
+    """Caches its total in memory, so it misses a snapshot install that replaces its state."""
 
     total = -1
 
@@ -45,7 +45,7 @@ class Remembers(Counter):
 
 
 class SetOrder(StateMachine):
-    """Iterates over a set of texts: the same in one process, another order in the next."""
+    """Iterates over a set of strings, whose order differs between processes."""
 
     def apply(self, state: State, command: Command) -> bytes:
         words = {f"{command.payload.hex()}/{number}" for number in range(6)}
@@ -57,7 +57,7 @@ class SetOrder(StateMachine):
 
 
 class Misused(StateMachine):
-    """Puts a text: no store takes that."""
+    """Stores a ``str``, which every state store rejects."""
 
     def apply(self, state: State, command: Command) -> bytes:
         state.put(b"k", "1")  # type: ignore[arg-type]
@@ -68,7 +68,7 @@ class Misused(StateMachine):
 
 
 class Exits(StateMachine):
-    """Ends the program, as it believes, whatever it is asked."""
+    """Raises ``SystemExit`` instead of handling requests."""
 
     def apply(self, state: State, command: Command) -> bytes:
         raise SystemExit(7)
@@ -78,7 +78,7 @@ class Exits(StateMachine):
 
 
 class Struck(Counter):
-    """Somebody presses Ctrl-C while its first command runs."""
+    """Simulates Ctrl-C during its first command."""
 
     is_struck = False
 

@@ -1,7 +1,7 @@
-"""``python -m tests.unit.sim.failover``: how long a cluster is without a leader after one crashes, in simulated time.
+"""Measures failover time in the simulator. Run it with ``python -m tests.unit.sim.failover``.
 
-The links of a crashed process close at once, as those of a killed one do. Measured from the crash until the next leader
-has chosen its first slot, in heartbeat intervals and in ballots.
+The crashed leader's connections close immediately, as after a kill. The measurement runs from the crash until the next
+leader has chosen its first slot, in heartbeat intervals and in ballots.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from replog.sim.workload import RegisterWorkload
 
 
 class Failover(NamedTuple):
-    """One crash of a leader."""
+    """The measurements of one leader crash."""
 
     intervals: float
     """From the crash until a new leader's first own slot is chosen, in heartbeat intervals."""
     ballots: int
-    """How many ballots that took."""
+    """The number of ballots started during the failover."""
 
 
 def crash_a_leader(seed: int, *, replicas: int, delay_s: float) -> Failover:
-    """A quiet cluster with a settled leader; it is killed at a random moment."""
+    """Kill the stable leader of an idle cluster at a random time, and measure the failover."""
     scheduler = Scheduler(seed)
     network = Network(scheduler, NetworkFaultParameters(delay_s=delay_s))
     membership = Membership(1, tuple(NodeId(n) for n in range(1, replicas + 1)))
@@ -73,12 +73,12 @@ def _ballots(hosts: list[Host]) -> int:
 
 
 def measure(seeds: range, *, replicas: int, delay_s: float) -> list[Failover]:
-    """One crash a seed."""
+    """Measure one leader crash for each seed."""
     return [crash_a_leader(seed, replicas=replicas, delay_s=delay_s) for seed in seeds]
 
 
 def percentile(values: list[float], share: float) -> float:
-    """The value that ``share`` of ``values`` do not exceed."""
+    """Return the quantile ``share`` of ``values``."""
     return sorted(values)[min(len(values) - 1, int(share * len(values)))]
 
 

@@ -1,4 +1,4 @@
-"""One of every frame that can travel: what the golden file holds and what fuzzing bends."""
+"""A sample of every frame type, used for the golden file and as fuzzing input."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ SUBMISSIONS: list[Submission] = [
 
 
 def frames() -> dict[str, tuple[Kind, bytes]]:
-    """Every sample as one frame, by a name that says which it is."""
+    """Return every sample as an encoded frame, keyed by a descriptive name."""
     found: dict[str, tuple[Kind, bytes]] = {}
 
     def add(kind: Kind, name: str, frame: bytes) -> None:

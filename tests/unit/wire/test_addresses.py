@@ -64,11 +64,11 @@ async def test_every_door_refuses_the_same(address: str) -> None:
 def test_nobody_reaches_a_member_at_every_address(address: str) -> None:
     """A node may listen there; as a member's address it would lead each of the others to itself."""
     assert check_address(address) == address
-    with pytest.raises(ValueError, match="is where a node listens"):
+    with pytest.raises(ValueError, match="is a wildcard bind address"):
         check_member_address(address)
-    with pytest.raises(ValueError, match=r"n1: .* is where a node listens"):
+    with pytest.raises(ValueError, match=r"n1: .* is a wildcard bind address"):
         ReplicaConfig(data_dir="data", members={"n1": address}, bind=address)
-    with pytest.raises(ConfigError, match=r"n1: .* is where a node listens"):
+    with pytest.raises(ConfigError, match=r"n1: .* is a wildcard bind address"):
         parse_members([f"n1={address}"])
 
 

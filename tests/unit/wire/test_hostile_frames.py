@@ -162,11 +162,11 @@ def test_a_frame_at_the_limit_is_taken() -> None:
 @pytest.mark.parametrize(
     ("position", "value", "message"),
     [
-        (0, 0xA6, "no frame"),
+        (0, 0xA6, "not a replog frame"),
         (1, FRAME_VERSION + 1, "use the same release everywhere"),
         (2, 0, "kind 0 is not expected"),
         (2, 6, "kind 6 is not expected"),
-        (3, 1, "no frame"),
+        (3, 1, "not a replog frame"),
         (9, GOOD[9] ^ 1, "checksum"),
         (len(GOOD) - 1, GOOD[-1] ^ 1, "checksum"),
     ],

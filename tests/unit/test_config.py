@@ -195,12 +195,12 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
         (TOP + "members = {n1 = 7101}\n", 'members has 7101 for n1; write "host:port".'),
         (
             TOP + "members = {n1 = 'h'}\n",
-            "members: n1: 'h' is no host:port, like 127.0.0.1:7101; ports are 1 to 65535.",
+            "members: n1: 'h' is not host:port, like 127.0.0.1:7101; ports are 1 to 65535.",
         ),
         (
             TOP + "members = {n1 = 'my\u2011host:7101'}\n",
-            "members: n1: 'my\u2011host:7101': no host has this name (Codepoint U+2010 at position 3 of 'my\u2010host' "
-            "not allowed); type it anew, like 127.0.0.1:7101.",
+            "members: n1: 'my\u2011host:7101': invalid host name (Codepoint U+2010 at position 3 of 'my\u2010host' "
+            "not allowed). Use an address like 127.0.0.1:7101.",
         ),
         (
             TOP + "members = {n1 = 'h:1', n2 = 'h:1'}\n",

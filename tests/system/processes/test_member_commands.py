@@ -95,7 +95,7 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
             (["replace", "n1", "n2"], 2, "because it is already a voter"),
             (["remove", "n9"], 2, "n9 is not a member"),
             (["set-address", "10.0.0.1:7101"], 2, "has no node name"),
-            (["add", "n4=nowhere"], 2, "no host:port"),
+            (["add", "n4=nowhere"], 2, "not host:port"),
         ]
         for words, wanted, sentence in calls:
             patience = ["--timeout", "2"] if words[0] == "promote" else []

@@ -168,7 +168,7 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
     [
         (["stauts"], 'Unknown command "stauts". Did you mean "status"?'),
         (["status", "--endpionts", "a:1"], "--endpionts"),
-        (["status", "--endpoints", "nonsense"], "'nonsense' is no host:port"),
+        (["status", "--endpoints", "nonsense"], "'nonsense' is not host:port"),
         (["status", "--timeout", "-1"], "'-1' is not a valid duration"),
         (["status", "--timeout", "nan"], "'nan' is not a valid duration"),
         (["dev", "--replicas", "0.6"], "'0.6' is not a whole number"),
@@ -179,7 +179,7 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
         (["submit", "--timeuot", "3", "--", "-5"], "Unknown option: --timeuot. Did you mean --timeout?"),
         (["init", "d", "--node", "n1"], "--member"),
         (["init", "d", "--node", "n4", "--member", "n1=h:1"], "--member n4=host:port"),
-        (["init", "d", "--node", "n1", "--member", "n1=h"], "'h' is no host:port"),
+        (["init", "d", "--node", "n1", "--member", "n1=h"], "'h' is not host:port"),
         (["init", "d", "--node", "n1", "--member", "n1=h:1", "--member", "1=h:2"], "n1 is given twice"),
     ],
 )

@@ -94,9 +94,9 @@ async def test_one_endpoint_is_enough() -> None:
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        (says_nothing, "no greeting within"),
+        (says_nothing, "no handshake within"),
         (greets_and_hangs, "does not answer|has not answered"),
-        (speaks_nonsense, "no frame"),
+        (speaks_nonsense, "not a replog frame"),
         (refuses, "another cluster"),
         (knows_no_leader, "knows no leader|waits for a leader"),
     ],

@@ -77,7 +77,7 @@ def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
     done = replog("cert", "check", certs, "--json")
     assert done.code == 2
     problems = {row["name"]: row["problem"] for row in done.fields["certificates"]}
-    assert "others may read the private key" in problems["n1"]
+    assert "other users can access the private key" in problems["n1"]
     assert "authority (CA) is not in the `ca` file" in problems["n2"]
     assert (problems["late"], problems["ops"]) == ("2 days left", "")
 
@@ -87,7 +87,7 @@ def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replo
     (certs / "ca.key").chmod(0o640)
     for words in (("node", certs, "n3"), ("renew", certs), ("ca", certs, "--replace")):
         done = replog("cert", *words)
-        assert (done.code, f"others may read the private key {certs / 'ca.key'}" in done.err) == (2, True)
+        assert (done.code, f"other users can access the private key {certs / 'ca.key'}" in done.err) == (2, True)
     assert not (certs / "n3").exists()
     done = replog("cert", "check", certs, "--json")
     assert (done.code, "chmod 600" in done.fields["problems"][0]) == (2, True)
@@ -128,7 +128,7 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
     [
         (("node", "certs", "ops"), "is not a node name"),
         (("client", "certs", "n7"), "is not a valid client name"),
-        (("client", "certs", "../x"), "is no name"),
+        (("client", "certs", "../x"), "is not a valid client name"),
         (("client", "certs"), "give at least one name"),
         (("renew", "certs", "nobody"), "no such certificate"),
         (("ca", "certs"), "give exactly one of --cluster"),

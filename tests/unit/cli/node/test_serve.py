@@ -247,7 +247,7 @@ def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.
     [
         ("state_machine", (), "state_machine is missing; add"),
         ("", ("--state-machine", "no_such_module:Shop"), "No module named 'no_such_module'"),
-        ("", ("--bind", "nonsense"), "--bind: bind: 'nonsense' is no host:port"),
+        ("", ("--bind", "nonsense"), "--bind: bind: 'nonsense' is not host:port"),
         ("", ("--log-level", "loud"), "loud"),
     ],
 )

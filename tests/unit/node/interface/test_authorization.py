@@ -363,8 +363,8 @@ async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved:
         leader = await cluster.leader()
         own = leader.node.identity
         for principal, reason in (
-            (Principal("client", "admin"), "its certificate is client/admin's, not node/n2's"),
-            (Principal("node", "n3"), "its certificate is node/n3's, not node/n2's"),
+            (Principal("client", "admin"), "its certificate is for client/admin, not node/n2"),
+            (Principal("node", "n3"), "its certificate is for node/n3, not node/n2"),
         ):
             proved[0] = principal
             link, welcome = await say_hello(leader, Hello(own.cluster, 2, bytes(16)))

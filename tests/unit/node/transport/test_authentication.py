@@ -111,7 +111,7 @@ async def test_a_cluster_lives_over_tls(tmp_path: Path, certificates: Path) -> N
 
 
 FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
-    "no certificate": (lambda _: None, "shows no certificate"),
+    "no certificate": (lambda _: None, "presented no certificate"),
     "a foreign authority": (lambda folder: folder / "foreign/ops", "authority (CA) is not in the `ca` file"),
     "expired": (
         lambda folder: forge(folder, "late", f"replog://{NAME}/client/ops", valid_from=-2 * DAY, valid_until=-DAY),
@@ -123,7 +123,7 @@ FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
     ),
     "another cluster": (
         lambda folder: forge(folder, "other", "replog://other/client/ops"),
-        "client/ops's of cluster other",
+        "client/ops of cluster other",
     ),
     "a name in the wrong place": (lambda folder: forge(folder, "nameless"), "it names no identity"),
     "two names": (
@@ -182,7 +182,7 @@ async def test_a_node_finds_out_that_another_one_answers(tmp_path: Path, certifi
             link.close()
             await listeners[0].aclose()
             await eventually(lambda: cluster[1].node.transport.counts["refused"])
-    assert any("certificate is node/n3's, not node/n2's" in line.get("reason", "") for line in lines)
+    assert any("certificate is for node/n3, not node/n2" in line.get("reason", "") for line in lines)
 
 
 def hello_of_tls_1_2() -> bytes:
@@ -371,12 +371,12 @@ def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path
     garbage.write_bytes(b"\xff\x00")
     garbage.chmod(0o600)
     late = forge(certificates, "late", f"replog://{NAME}/node/n1", valid_from=-2 * DAY, valid_until=-DAY)
-    assert "others may read the private key" in problem_with(evolve(good, key=str(open_key)))
+    assert "other users can access the private key" in problem_with(evolve(good, key=str(open_key)))
     assert "is not the private key of" in problem_with(evolve(good, key=other.key))
     assert "is not the private key of" in problem_with(evolve(good, key=str(garbage)))
     assert "can't be read: No such file" in problem_with(evolve(good, ca=str(tmp_path / "none")))
-    assert "holds no certificates of authorities" in problem_with(evolve(good, ca=str(garbage)))
-    assert "it is no PEM" in problem_with(evolve(good, certificate=str(garbage)))
+    assert "contains no CA certificates" in problem_with(evolve(good, ca=str(garbage)))
+    assert "it is not in PEM format" in problem_with(evolve(good, certificate=str(garbage)))
     assert "renew it (`replog cert renew`)" in problem_with(TlsOptions.in_folder(late))
 
 
@@ -386,7 +386,7 @@ def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
 ) -> None:
     """After a power cut a machine's clock may be set later than its node starts."""
     shown = forge(certificates, "untimely", f"replog://{NAME}/node/n1", valid_from=valid[0], valid_until=valid[1])
-    with pytest.raises(ConfigError, match="set the clock right") as caught:
+    with pytest.raises(ConfigError, match="correct the clock") as caught:
         Credentials(TlsOptions.in_folder(shown))
     assert caught.value.exit_code == 3
 
@@ -394,7 +394,7 @@ def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
 @pytest.mark.parametrize(
     ("shown", "sentence"),
     [
-        ("n2", "belongs to n1, but its certificate is node/n2's, not node/n1's"),
+        ("n2", "belongs to n1, but its certificate is for node/n2, not node/n1"),
         ("elsewhere", "the certificate is for cluster shop, and .* belongs to 000102"),
     ],
 )

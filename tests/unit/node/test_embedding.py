@@ -29,8 +29,8 @@ from replog.paxos.membership import Membership
 from replog.sim.record_replay import replay_record
 from replog.state_machine import Command, State
 from replog.storage.datadir.layout import format_directory
+from tests.loop_clock import LoopClock
 
-from ..loop_clock import LoopClock
 from .machines import Ledger
 from .stage import CLUSTER, DEADLINE_S, eventually, stage
 

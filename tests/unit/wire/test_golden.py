@@ -20,7 +20,7 @@ from .samples import CLIENT_MESSAGES, GREETINGS, MEMBERSHIPS, NODE_MESSAGES, PEE
 GOLDEN = Path(__file__).parent / "golden.txt"
 HEADING = """# Frames and what stands inside slots, as hex. Made by `pytest tests/unit/wire --rewrite` and then read: a line
 # that changes here is a format that old nodes, clients and disks do not share. New kinds add lines.
-"""
+"""  # noqa: E501
 
 
 def made() -> dict[str, str]:

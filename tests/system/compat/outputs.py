@@ -84,8 +84,8 @@ ADMIN_ROUTES = (
     "/", "/page.css", "/page.js", "/charts.js", "/icon.svg", "/metrics", "/livez", "/livez?verbose", "/readyz",
     "/readyz?strict", "/status.json", "/history.json",
 )  # fmt: skip
-_VARIABLE_KEYS = re.compile(r"\.(faults|findings|events|links|unreachable|slow|slowest)(\.|\[)")
-"""Objects and lists whose contents depend on what happened during a run."""
+_VARIABLE_KEYS = re.compile(r"\.(faults|findings|events|links|unreachable|slow|slowest)(\.|\[)|\.counters\.link_")
+"""Keys that depend on what happened during a run. For example, a link counter appears with its first event."""
 
 
 def describe_outputs(tree: Tree, interface: Interface, folder: Path, *, has_http: bool) -> Interface:

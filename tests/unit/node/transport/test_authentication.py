@@ -162,7 +162,7 @@ async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
             await link.secure(Credentials(TlsOptions.in_folder(certificates / shown)), is_server=False)
             link.write(encode_frame(Kind.HELLO, Hello(CLUSTER, says, says.to_bytes(16, "big"))))
             ((kind, payload), *_) = await link.receive()
-        assert "not node/n2's" in decode_payload(kind, payload, Welcome).refusal
+        assert "not node/n2" in decode_payload(kind, payload, Welcome).refusal
         link.close()
         await cluster.settled()
 

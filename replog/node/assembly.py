@@ -1,6 +1,7 @@
-"""How a driver and its core begin: alike in production, in the simulator and when a recorded life is lived again.
+"""Construct a driver and its Paxos core, in the same way for production, simulation and replay.
 
-Never: draw what a life depends on; it is given, so that the life can be begun once more.
+The caller supplies every nondeterministic input, such as the random seed and the clocks, so that a run can be
+reproduced.
 """
 
 from __future__ import annotations
@@ -24,15 +25,16 @@ from .settings import NodeOptions
 
 @attrs.frozen(kw_only=True)
 class Origin:
-    """What a life follows from, beside what comes in later.
+    """The initial inputs of a node's run. Together with the later events, they determine its behaviour.
 
-    Parameters
-    ----------
-    seeds: addresses from the configuration: of members, and of nodes to ask first.
-    paxos, options: limits of the core and of the driver.
-    recovered: what the log remembers.
-    seed: of the core's randomness.
-    now_s, time_ms: of both clocks when it begins.
+    Attributes:
+        seeds: Addresses from the configuration, of members and of nodes to contact first.
+        paxos: Settings of the Paxos core.
+        options: Settings of the driver.
+        recovered: The state recovered from the log.
+        seed: The seed of the core's random number generator.
+        now_s: The monotonic clock at startup.
+        time_ms: The wall clock at startup.
     """
 
     node: NodeId
@@ -47,16 +49,15 @@ class Origin:
 
 def assemble_driver(
     origin: Origin,
-    around: DriverDependencies,
+    dependencies: DriverDependencies,
     recorder: Recorder | None = None,
     new_replica: Callable[..., Replica] = Replica,
 ) -> tuple[Driver, Driver | Recorder]:
-    """A driver, and what its events and turns go through: itself, or what records them.
+    """Return a new driver and the object that receives its events and turns: the recorder, or else the driver.
 
-    Parameters
-    ----------
-    around: what the driver calls.
-    new_replica: makes the core.
+    Args:
+        dependencies: The ports, stores and clocks that the driver calls.
+        new_replica: The factory for the Paxos core.
     """
     driver = Driver(
         seeds=origin.seeds,
@@ -71,7 +72,7 @@ def assemble_driver(
             time_ms=origin.time_ms,
         ),
         now_s=origin.now_s,
-        **(around if recorder is None else recorder.around(origin.node, around)),
+        **(dependencies if recorder is None else recorder.wrap(origin.node, dependencies)),
     )
     if recorder is None:
         return driver, driver

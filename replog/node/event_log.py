@@ -1,12 +1,7 @@
-"""Where the node's rooms say what a person may want to know: structlog in production, the story in the simulator.
+"""The node's event log: structlog in production, and the trace in the simulator.
 
-Never: configure anything; let what the program's own logging raises end its replica.
-
-The node's log on its way out: every event is counted, and the newest are kept for whoever asks.
-
-So what a line of the log says, a metric and the node's page say too, and nothing is counted for them alone.
-
-Never: keep a line back, or change one.
+``SteadyLog`` keeps an error in the application's logging setup from stopping the replica. ``EventMemory`` counts all
+events and retains the newest for the metrics and the status page. Neither configures logging or alters events.
 """
 
 from __future__ import annotations
@@ -21,7 +16,7 @@ from replog.wire.status import ToldEvent
 
 
 class EventLog(Protocol):
-    """As much of a structlog logger as the driver uses; events are past-tense names, facts are keys."""
+    """The subset of a structlog logger that the driver uses. Event names are in the past tense."""
 
     def info(self, event: str, **facts: Any) -> Any: ...
 
@@ -29,26 +24,26 @@ class EventLog(Protocol):
 
 
 class SteadyLog:
-    """Satisfies ``EventLog`` by a logger of the program's, which may raise: its disk is full, or its reader gone."""
+    """An ``EventLog`` that suppresses and counts errors of the application's logger, such as a full disk."""
 
     def __init__(self, log: Any) -> None:
         self._log = log
 
     def debug(self, event: str, **facts: Any) -> None:
-        self._tell(self._log.debug, event, facts)
+        self._emit(self._log.debug, event, facts)
 
     def info(self, event: str, **facts: Any) -> None:
-        self._tell(self._log.info, event, facts)
+        self._emit(self._log.info, event, facts)
 
     def warning(self, event: str, **facts: Any) -> None:
-        self._tell(self._log.warning, event, facts)
+        self._emit(self._log.warning, event, facts)
 
     def error(self, event: str, **facts: Any) -> None:
-        self._tell(self._log.error, event, facts)
+        self._emit(self._log.error, event, facts)
 
-    def _tell(self, say: Callable[..., object], event: str, facts: dict[str, Any]) -> None:
+    def _emit(self, method: Callable[..., object], event: str, facts: dict[str, Any]) -> None:
         try:
-            say(event, **facts)
+            method(event, **facts)
         except Exception:
             losses[LOG_LINES_LOST] += 1
 
@@ -57,38 +52,33 @@ KEPT: Final = 200
 
 
 class EventMemory:
-    """Satisfies ``EventLog``; any thread may speak.
-
-    Parameters
-    ----------
-    log: where the lines go; a structlog logger.
-    """
+    """A thread-safe ``EventLog`` that counts events, retains the newest and forwards all to the structlog ``log``."""
 
     def __init__(self, log: Any) -> None:
         self._log = log
-        self._kept: deque[ToldEvent] = deque(maxlen=KEPT)
+        self._recent: deque[ToldEvent] = deque(maxlen=KEPT)
         self.counts: Counter[str] = Counter()
-        """By event."""
+        """The number of occurrences of each event."""
         self.last_ms: dict[str, int] = {}
-        """When each event was told last; wall clock."""
+        """The wall-clock time of each event's latest occurrence."""
 
     def info(self, event: str, **facts: Any) -> None:
-        """Something happened."""
-        self._keep("info", event, facts)
+        """Log an event that needs no action."""
+        self._record("info", event, facts)
         self._log.info(event, **facts)
 
     def warning(self, event: str, **facts: Any) -> None:
-        """Somebody may have to act."""
-        self._keep("warning", event, facts)
+        """Log an event that may need an operator's attention."""
+        self._record("warning", event, facts)
         self._log.warning(event, **facts)
 
-    def _keep(self, level: str, event: str, facts: dict[str, Any]) -> None:
+    def _record(self, level: str, event: str, facts: dict[str, Any]) -> None:
         at_ms = time.time_ns() // 1_000_000
         self.counts[event] += 1
         self.last_ms[event] = at_ms
         plain = {name: fact if isinstance(fact, int | float | str) else str(fact) for name, fact in facts.items()}
-        self._kept.append(ToldEvent(at_ms=at_ms, level=level, event=event, facts=plain))
+        self._recent.append(ToldEvent(at_ms=at_ms, level=level, event=event, facts=plain))
 
     def newest(self, count: int = KEPT) -> list[ToldEvent]:
-        """The last ones, the newest at the end."""
-        return list(self._kept)[-count:]
+        """Return the latest ``count`` events, oldest first."""
+        return list(self._recent)[-count:]

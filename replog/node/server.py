@@ -1,11 +1,11 @@
-"""One running replica: the driver with real links, disks, threads and time under it.
+"""``Node``: one running replica, which connects the sans-IO driver to sockets, disks, threads and the clock.
 
-It takes the driver's turns: at once for what a peer sends or a disk finishes, because somebody waits for what comes of
-it; from a task of its own for what clients send, so that everybody who is ready puts an event in first. Turns and
-queries have one entrance (``guarded``), and whatever comes out of it ends the node with its reason, in one place
-(``fail``): half a node must not go on, so from then on nothing is said, applied or written.
+The node schedules the driver's turns (event-loop iterations). A peer message or a completed disk write gets a turn
+immediately, because a commit is waiting for it. Client requests are handled from a separate task, so that all ready
+connections are batched into one turn.
 
-Never: decide what an event means; do anything after a failure.
+Every turn and query goes through ``guarded``, and any exception from one stops the node through ``fail``. The node is
+fail-stop: after a failure it sends, applies and writes nothing.
 """
 
 from __future__ import annotations
@@ -69,20 +69,19 @@ from .transport.transport import Transport
 log = Logger(__name__)
 
 _T = TypeVar("_T")
-_BUSY_WORD_INTERVAL_S = 0.1
-_LEAVE_POLL_S = 0.005
+_SHUTDOWN_POLL_S = 0.005
 
 
 class Node:
-    """One replica with its disk, links and clients. Made by ``embedding``; ``run`` is its life.
+    """One replica with its stores, peer connections and clients. ``embedding`` creates it and calls ``run``.
 
-    Parameters
-    ----------
-    config: settings.
-    machine: the state machine.
-    log_store, state_store: opened by the caller, who also closes them.
-    memory: which incarnation of each peer is let in.
-    recorder: records this life; closed by the caller.
+    Args:
+        config: The node's settings.
+        machine: The state machine.
+        log_store: The Paxos log. The caller opens and closes it.
+        state_store: The state machine's storage. The caller opens and closes it.
+        memory: Stores the accepted incarnation of each peer.
+        recorder: Records this run for replay. The caller closes it.
     """
 
     def __init__(
@@ -107,41 +106,60 @@ class Node:
         self._failure: BaseException | None = None
         self._is_inside = False
         self.is_forked_off = False
-        """Whether this is a child of the process that the node runs in."""
-        self._life = trio.CancelScope(shield=True)
+        """Whether this process is a forked child of the process that runs the node."""
+        self._cancel_scope = trio.CancelScope(shield=True)
         self._began_s = trio.current_time()
         self._clock = trio.lowlevel.current_clock().current_time  # ``trio.current_time`` at a quarter of its cost
         self.long_turns = LongTurns(self.log)
-        self.admin_address = ""  # where its admin listener listens, if it does
-        self.pulse = Sampler(self)
-        self.log_port = LogPort(log_store, config, self)
-        self.state_port = StatePort(state_store, self.put)
-        self.doors = LinkHandler(self)
-        self._notes = LinkLog(self.log, trio.current_time)
-        self.transport: Transport = _transport(self, self.doors, self._notes)
-        self.certificates = CertificateReloader(self.transport, self.log)
-        self.recollections = RollbackCheck(self, partial(_ask_memory, self.transport.trust))
-        self.driver: Driver
-        self.driver, self._entrance = self._begin_life(machine, recorder)
-        self._identity_requests = IdentityRequests(
-            identity, self.driver.identity_check, self.transport.trust, self.put_at_once
+        self.admin_address = ""  # address of the admin HTTP listener; empty if there is none
+        self.log_port = LogPort(
+            log_store,
+            config,
+            self.log,
+            put=self.put,
+            put_at_once=self.put_at_once,
+            fail=self.fail,
+            is_state_full=self.is_full,
         )
-        self.address = config.bind or self.driver.following.reach.own_address  # empty: nobody says where it is
-        self.doors.open(Handshake(identity, config, memory, self.driver, self.transport.peer_links))
+        self.state_port = StatePort(state_store, self.put)
+        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put, self.put_at_once)
+        self._link_log = LinkLog(self.log, trio.current_time)
+        self.transport = Transport(
+            self.node,
+            self.link_handler,
+            config.transport,
+            self._link_log,
+            Budget(config.node.clients_bytes_max),
+            Trust(config.tls),
+            member_count=len(config.members),
+        )
+        self.certificates = CertificateReloader(self.transport, self.log)
+        self.driver: Driver
+        self.driver, self._driver_input = self._create_driver(machine, recorder)
+        driver, trust = self.driver, self.transport.trust
+        self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.long_turns, config.data_dir)
+        self.rollback_check = RollbackCheck(
+            driver.replica, driver.peer_handler, self.log, self.put_at_once, partial(_request_watermark, trust)
+        )
+        self._identity_requests = IdentityRequests(identity, driver.identity_check, trust, self.put_at_once)
+        self.address = config.bind or driver.peer_handler.address_book.own_address  # empty if no address is known
+        self.link_handler.open(
+            Handshake(identity, config, memory, driver, self.transport.peer_links), driver, self.transport
+        )
         own(self)
 
-    def _begin_life(self, machine: StateMachine, recorder: Recorder | None) -> tuple[Driver, Driver | Recorder]:
+    def _create_driver(self, machine: StateMachine, recorder: Recorder | None) -> tuple[Driver, Driver | Recorder]:
         config, log_store, state_store = self.config, self.log_store, self.state_store
         share_process()
         tracebacks = TracebackLog(self.log, time.monotonic, lambda: self.replica.established_at)
         make_applier = partial(Applier, machine, state_store, config.sessions, node_log=self.log, tracebacks=tracebacks)
-        around = DriverDependencies(
+        dependencies = DriverDependencies(
             make_applier=make_applier,
             state_store=state_store,
-            ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.doors),
+            ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.link_handler),
             clock=self._clock,
             stopwatch=time.perf_counter,
-            log=self._notes,
+            log=self._link_log,
             status=lambda part: told(self, part),
         )
         origin = Origin(
@@ -159,19 +177,19 @@ class Node:
             now_s=self._began_s,
             time_ms=_wall_ms(),
         )
-        return assemble_driver(origin, around, recorder)
+        return assemble_driver(origin, dependencies, recorder)
 
-    # --- life ---
+    # --- lifecycle ---
 
     async def run(self, listeners: Sequence[trio.SocketListener], task_status: trio.TaskStatus[None]) -> None:
-        """Until cancelled (then leave in order: hand over, flush), or until something fails (then raise it)."""
+        """Run the node. On cancellation, transfer leadership and flush the state. On failure, raise the error."""
         self.log_port.start()
         if self.log_store.lack:
             self.log.warning("journal_not_made", reason=self.log_store.lack)
         is_working, is_stopping = trio.Event(), trio.Event()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._live, listeners, is_working, is_stopping, nursery.cancel_scope)
+                nursery.start_soon(self._run_tasks, listeners, is_working, is_stopping, nursery.cancel_scope)
                 try:
                     await is_working.wait()
                     task_status.started()
@@ -185,40 +203,40 @@ class Node:
                 if self._failure is not None:
                     raise self._failure
 
-    async def _live(
+    async def _run_tasks(
         self,
         listeners: Sequence[trio.SocketListener],
         is_working: trio.Event,
         is_stopping: trio.Event,
         outer: trio.CancelScope,
     ) -> None:
-        """All tasks of the node, cancelled together: by a failure at once, else when it has left."""
-        with self._life:
+        """Run all of the node's tasks. Cancel them immediately on a failure, or else after the graceful shutdown."""
+        with self._cancel_scope:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self._work, self.transport.run, listeners, name=self.transport.run)
+                await nursery.start(self._run_task, self.transport.run, listeners, name=self.transport.run)
                 for task in (
                     self._take_turns,
                     self._alarm.ring_forever,
-                    self.doors.look_at_clients_forever,
+                    self.link_handler.check_idle_clients_forever,
                     self.log_port.run,
                     self.state_port.run,
                     self.certificates.run,
-                    self.recollections.run,
+                    self.rollback_check.run,
                     self._identity_requests.run,
-                    self.pulse.run,
+                    self.sampler.run,
                 ):
-                    nursery.start_soon(self._work, task, name=task)
+                    nursery.start_soon(self._run_task, task, name=task)
                 is_working.set()
                 await is_stopping.wait()
                 if self.is_forked_off:
-                    self._life.cancel()
+                    self._cancel_scope.cancel()
                 with trio.move_on_after(self.config.node.stop_timeout_s):
-                    await self._work(self._leave)
-                self._life.cancel()
+                    await self._run_task(self._shut_down)
+                self._cancel_scope.cancel()
         outer.cancel()
 
-    async def _work(self, task: Callable[..., Awaitable[object]], *arguments: Any, **named: Any) -> None:
-        """Run one of the node's tasks; it fails for all of them."""
+    async def _run_task(self, task: Callable[..., Awaitable[object]], *arguments: Any, **named: Any) -> None:
+        """Run one of the node's tasks, and fail the whole node if the task raises."""
         try:
             await task(*arguments, **named)
         except BaseException as error:
@@ -226,46 +244,46 @@ class Node:
                 raise
             self.fail(unwrapped(error))
 
-    async def _leave(self) -> None:
-        """Hand over, so that clients are told where to go instead of waiting; then flush, to replay nothing."""
+    async def _shut_down(self) -> None:
+        """Transfer leadership to redirect clients, then flush the state so that a restart replays nothing."""
         driver = self.driver
         if driver.replica.is_leading:
             self.put(HandOver())
             with trio.move_on_after(self.config.node.stop_timeout_s / 4):
-                while driver.replica.leader in (None, self.node) and driver.sending.voters_connected:  # noqa: ASYNC110
-                    await trio.sleep(_LEAVE_POLL_S)
+                while driver.replica.leader in (None, self.node) and driver.peer_sender.voters_connected:  # noqa: ASYNC110
+                    await trio.sleep(_SHUTDOWN_POLL_S)
         self.put(StopApplying())
         while driver.is_due or not (driver.jobs.is_durable or self.is_full()):  # noqa: ASYNC110 - not worth an event
-            await trio.sleep(_LEAVE_POLL_S)
+            await trio.sleep(_SHUTDOWN_POLL_S)
         self.log.info("stopped", applied_through=driver.applied_through)
 
     def fail(self, error: BaseException) -> None:
-        """End the node with this reason; nothing is said, applied, or begun to be written any more.
+        """Stop the node with ``error``. No further message is sent, slot applied or write started.
 
-        What the disks are writing at this moment they may finish: nothing rests on it.
+        Writes that are already in flight may finish, because nothing depends on them.
         """
         if self._failure is not None:
             return
-        if is_cancellation(error):  # one that code kept for itself: raised again it would end nothing
-            error = RuntimeError(f"out of a turn came {error!r}")
+        if is_cancellation(error):  # a Cancelled that user code stored and re-raised would not stop anything
+            error = RuntimeError(f"an event-loop iteration raised {error!r}")
         self._failure = error
         self.log_port.abandon()
         self.transport.close()
-        self._life.cancel()
+        self._cancel_scope.cancel()
 
     def on_forked(self) -> None:
-        """This is a child, and the node runs in its parent: here it takes no turn and leaves nothing in order."""
-        self._failure = RuntimeError("this replica runs in the process from which this one was forked off")
+        """Disable the node in a forked child process: the child runs no turns and performs no shutdown."""
+        self._failure = RuntimeError("this replica belongs to the parent process and cannot be used after fork()")
         self.is_forked_off = True
         self.log_port.on_forked()
 
     @trio.lowlevel.enable_ki_protection
     def guarded(self, act: Callable[..., _T], *arguments: Any) -> _T | None:
-        """The one entrance to the driver's turns and queries; returns what ``act`` does.
+        """Call ``act``, a driver turn or a query, and return its result. Any exception fails the node.
 
-        Refused after a failure; what comes out is one, whatever it is; None in both cases. An interrupt from the
-        keyboard waits until this is over: it must never look like a command that fails. A child that ``apply`` or
-        ``query`` forked off and let come back ends here, and runs nothing of its parent's program.
+        Returns None if the node has already failed or if ``act`` raises. ``KeyboardInterrupt`` is deferred until the
+        call ends, so that it cannot be mistaken for a failing command. If ``apply`` or ``query`` forks and the child
+        returns, the child exits here instead of running the parent's program.
         """
         if self._failure is not None:
             return None
@@ -284,22 +302,22 @@ class Node:
     # --- turns ---
 
     def put(self, event: Event) -> None:
-        """One event for the next turn."""
-        self._entrance.put(event)
+        """Queue an event for the driver's next turn."""
+        self._driver_input.put(event)
         self._wake()
 
     def put_at_once(self, event: Event) -> None:
-        """One event, and a turn for it."""
-        self._entrance.put(event)
+        """Queue an event and run a driver turn immediately."""
+        self._driver_input.put(event)
         self.guarded(self._turn)
 
     def turn(self) -> None:
-        """Take all that waits, do what is asked, answer."""
+        """Run one driver turn, which processes the queued events and sends the replies."""
         self.guarded(self._turn)
 
     def _turn(self) -> None:
         driver, now_s = self.driver, self._clock()
-        self._entrance.turn(now_s, time.time_ns() // 1_000_000)
+        self._driver_input.turn(now_s, time.time_ns() // 1_000_000)
         took_s = self._clock() - now_s
         self.long_turns.total_s += took_s
         if took_s >= LONG_TURN_S:
@@ -309,7 +327,7 @@ class Node:
             self._wake()
         if driver.deadline_s != self._alarm.at_s:
             self._alarm.set(driver.deadline_s)
-        self.doors.on_turn_taken()
+        self.link_handler.on_turn_taken()
 
     def _on_alarm(self) -> None:
         self.driver.is_due = True
@@ -323,7 +341,7 @@ class Node:
 
     @trio.lowlevel.enable_ki_protection
     async def _take_turns(self) -> None:
-        """Everybody who is ready puts an event in before this task runs again."""
+        """Run a turn whenever one is due, yielding first so that every ready task can queue its events."""
         while self._failure is None:
             if self.driver.is_due:
                 await trio.lowlevel.checkpoint()
@@ -337,27 +355,29 @@ class Node:
         self._parked = None
         return trio.lowlevel.Abort.SUCCEEDED
 
-    # --- ``log_port.Turns`` ---
-
     def is_full(self) -> bool:
+        """Return whether the state store has run out of space."""
         return self.driver.jobs.is_full
 
-    # --- what is asked from inside the program ---
+    # --- calls from the embedding program ---
 
     def answer_stale(self, request: bytes) -> tuple[bytes, bool] | None:
-        """The answer to a read by this node's own state as it stands, and whether the query failed; see ``queries``.
+        """Run a query on this node's local, possibly stale state. Return the answer and whether the query failed.
 
-        None: a slot is under way, and has had one more turn; ask again. Raises ``Unavailable`` if the node has failed.
+        Returns None if a slot is still partly applied after one more turn; the caller should retry.
+
+        Raises:
+            Unavailable: The node has failed.
         """
-        if self.applier.is_inside_slot or self.driver.applying.deadline_s < math.inf:
+        if self.applier.is_inside_slot or self.driver.apply_queue.deadline_s < math.inf:
             self.put_at_once(SlotAwaited())
         answered = None if self.applier.is_inside_slot else self.guarded(self.driver.answer_stale, request)
         if self._failure is not None:
-            raise Unavailable("this replica has failed; its own error says why") from self._failure
+            raise Unavailable("this replica has failed; see the error that stopped it") from self._failure
         return answered
 
     def status(self) -> NodeStatus:
-        """What this node says of itself."""
+        """Return this node's status report."""
         return report(self)
 
     @property
@@ -377,30 +397,17 @@ class Node:
         return trio.current_time() - self._began_s
 
 
-def _transport(node: Node, doors: LinkHandler, notes: LinkLog) -> Transport:
-    config = node.config
-    return Transport(
-        node.node,
-        doors,
-        config.transport,
-        notes,
-        Budget(config.node.clients_bytes_max),
-        Trust(config.tls),
-        member_count=len(config.members),
-    )
-
-
-async def _ask_memory(trust: Trust, address: str) -> Answer[Status]:
+async def _request_watermark(trust: Trust, address: str) -> Answer[Status]:
     return await ask(address, StatusRequest(1, "memory"), Status, timeout_s=ASKED_WITHIN_S, tls=trust.shown)
 
 
 def is_cancellation(error: BaseException) -> bool:
-    """Whether a task was told to end, and nothing else happened: a nursery inside it makes a group of that."""
+    """Return whether ``error`` is a cancellation, or an exception group that contains only cancellations."""
     return all(isinstance(leaf, trio.Cancelled) for leaf in leaves(error))
 
 
 def unwrapped(error: BaseException) -> BaseException:
-    """The one exception that nurseries wrapped, or the group if there are several; cancellations are no causes."""
+    """Return the single exception inside nested groups, ignoring cancellations, or the group if there are several."""
     inner = error
     while isinstance(inner, BaseExceptionGroup):
         causes = [cause for cause in inner.exceptions if not isinstance(cause, trio.Cancelled)]

@@ -1,4 +1,4 @@
-"""Settings of a replica as checked values; ``config`` reads them from files and the environment."""
+"""A replica's validated settings. ``replog.config`` loads them from TOML files and the environment."""
 
 from __future__ import annotations
 
@@ -22,33 +22,39 @@ from .interface.authorization import Role, rules_checked
 KIB: Final = 2**10
 MIB: Final = 2**20
 ENVELOPES_BYTES_MAX: Final = 64 * KIB
-"""Around the values of one frame."""
+"""The allowance for message headers in one frame, in addition to the values that it carries."""
 
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class TransportOptions:
-    """Limits of the links of one node."""
+    """Limits and timeouts for a node's network connections: the ``[transport]`` section."""
 
     connections_max: int = attrs.field(default=2_000, validator=ge(1))
-    """Clients served at once; fewer where the process has not so many descriptors. Peers, and commands that ask one
-    question, have places of their own."""
+    """The maximum number of concurrent client connections. It is lowered if the process has too few file descriptors.
+    Peers and one-shot commands such as ``replog status`` have separate limits.
+    """
     name_connections_max: int = attrs.field(default=0, validator=ge(0))
-    """Of them, from one name that is proved; 0: any number, until all places are taken and somebody has fewer."""
+    """The maximum number of connections from one authenticated client identity. With 0 there is no fixed limit, but a
+    full node evicts connections in favour of an identity that has fewer.
+    """
     address_connections_max: int = attrs.field(default=0, validator=ge(0))
-    """The same from one address."""
+    """The maximum number of client connections from one IP address; 0 means no fixed limit."""
     greeting_timeout_s: float = attrs.field(default=3.0, validator=gt(0.0))
-    """A link that has not said who it is by then is dropped."""
+    """A connection that has not completed its handshake within this time is closed."""
     frame_timeout_s: float = attrs.field(default=10.0, validator=gt(0.0))
-    """A frame that has begun must go on by then, or the link is dropped."""
+    """A connection is closed if a partly received frame makes no progress for this long."""
     unacknowledged_timeout_s: float = attrs.field(default=10.0, validator=ge(0.001))
-    """What a peer's machine has not acknowledged by then ends the link, where the system can do that."""
+    """A peer connection is closed if sent data stays unacknowledged for this long (``TCP_USER_TIMEOUT``, where the
+    operating system supports it).
+    """
     dial_timeout_s: float = attrs.field(default=1.0, validator=gt(0.0))
-    """So long a peer's addresses are tried, one attempt each quarter of a second; then its name is looked up again."""
+    """How long to try a peer's IP addresses, starting one attempt every 250 ms, before repeating the DNS lookup."""
     redial_first_s: float = attrs.field(default=0.02, validator=gt(0.0))
-    """The pause before the first new try; each is twice as long as the one before. One that took longer itself is
-    followed by the next at once."""
+    """The initial delay before reconnecting to a peer. It doubles after each failure. An attempt that took longer than
+    the delay is retried immediately.
+    """
     redial_max_s: float = attrs.field(default=0.5, validator=gt(0.0))
-    """The longest they grow to."""
+    """The maximum delay between attempts to reconnect to a peer."""
     peer_payload_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
     client_payload_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
     peer_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
@@ -57,65 +63,74 @@ class TransportOptions:
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class NodeOptions:
-    """Limits of the driver: what surrounds the core on one node.
+    """Limits and intervals for one node, outside the Paxos protocol: the ``[node]`` section.
 
-    Raises
-    ------
-    ValueError: a limit is not positive.
+    Raises:
+        ValueError: A value is out of range.
     """
 
     flush_interval_s: float = attrs.field(default=0.25, validator=gt(0.0))
-    """The applied state becomes durable this often, off the path of any answer."""
+    """How often the applied state is flushed to disk. Replies never wait for this flush."""
     unflushed_keys_max: int = attrs.field(default=250_000, validator=ge(1))
-    """With so many changed keys in memory a flush begins at once, and applying waits until it has set them aside."""
+    """With this many changed keys in memory, a flush starts immediately and applying pauses until it has started."""
     log_tail_slots: int = attrs.field(default=100_000, validator=ge(0))
-    """Slots kept below the durable state, so that a peer that was away catches up slot by slot. More stay while the
-    file has free pages enough: it never shrinks."""
+    """The number of slots retained behind the durable state, so that a lagging peer can catch up without a snapshot.
+    More are retained while the log file has enough free pages, because the file never shrinks.
+    """
     log_tail_bytes: int = attrs.field(default=1024 * MIB, validator=ge(1))
-    """With more bytes in use the oldest go: under load a slot holds hundreds of commands, and the tail gets shorter."""
+    """The size limit of the retained log. Above it the oldest slots are compacted, even within ``log_tail_slots``.
+    Under load, one slot holds hundreds of commands.
+    """
     inbox_submissions_max: int = attrs.field(default=65_536, validator=ge(1))
-    """Submissions taken from clients and not yet handed to the core; beyond it clients are not read."""
+    """The maximum number of client submissions queued ahead of Paxos. Above it the node stops reading from clients
+    (backpressure).
+    """
     inbox_bytes_max: int = attrs.field(default=64 * MIB, validator=ge(1))
-    """Their bytes, together."""
+    """The maximum total size of queued client requests. Above it the node stops reading from clients."""
     clients_bytes_max: int = attrs.field(default=48 * MIB, validator=ge(MIB))
-    """What is kept for all clients together: frames that have begun, answers that were not taken. Where it is used up
-    the link for which most is kept is closed."""
+    """The memory limit for all clients' partly received frames and unsent replies. When it is reached, the connection
+    that uses the most is closed.
+    """
     turn_s_max: float = attrs.field(default=0.02, validator=gt(0.0))
-    """A turn of the event loop that has taken so long leaves the rest for the next one, so that heartbeats are read."""
+    """The time budget of one event-loop iteration. Remaining work is deferred so that heartbeats are read on time."""
     apply_slots_max: int = attrs.field(default=64, validator=ge(1))
-    """Slots applied in one turn of the event loop, so that heartbeats are never late."""
+    """The maximum number of slots applied in one event-loop iteration, so that heartbeats are not delayed."""
     state_piece_bytes: int = attrs.field(default=1 * MIB, validator=ge(1))
-    """A state that is sent to a peer travels in pieces of this size."""
+    """The chunk size for sending a snapshot to a peer."""
     image_idle_max_s: float = attrs.field(default=10.0, validator=gt(0.0))
-    """A snapshot that nobody asked for during this time, and whose last chunk has arrived, is let go."""
+    """An open snapshot is closed once its last chunk has been delivered and it has not been requested for this long."""
     follow_credit_max: int = attrs.field(default=1024, validator=ge(1))
-    """Slots under way to one follower of the log."""
+    """The maximum number of slots in flight to one client that follows the log."""
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))
-    """A larger command is refused before it is proposed."""
+    """The maximum size of a command. A larger command is rejected before it is proposed."""
     wait_for_commit_s_max: float = attrs.field(default=0.01, validator=ge(0.0))
-    """A follower whose disk commits faster than this waits for it; a slower one is left to a thread (0: always)."""
+    """A follower writes its log on the event loop's thread while commits take less than this, and on a separate thread
+    otherwise. With 0 it always uses the separate thread.
+    """
     thrift_s: float = attrs.field(default=0.005, validator=ge(0.0))
-    """A lone command reaches the peers that its quorum does not need so much later, and about five times as much while
-    one follows the other and each is chosen in time (0: all at once)."""
+    """At low load, the delay before a command is sent to the peers that are not needed for its quorum. The delay is
+    about five times as long while consecutive commands commit on time. With 0, all peers receive it immediately.
+    """
     gather_s: float = attrs.field(default=0.02, validator=ge(0.0))
-    """A follower without clients applies once in this time, several slots in a row (0: each at once)."""
+    """A follower without clients applies committed slots in batches, at this interval. With 0 it does not batch."""
     switch_interval_s: float = attrs.field(default=0.0005, validator=gt(0.0))
-    """How long a thread keeps the interpreter while another waits for it."""
+    """How long a thread may hold the GIL while another thread waits for it (``sys.setswitchinterval``)."""
     scrub_interval_s: float = attrs.field(default=1.0, validator=gt(0.0))
-    """A piece of the log is read back and verified this often."""
+    """How often a small part of the stored data is read back and checked for corruption."""
     stop_timeout_s: float = attrs.field(default=4.0, validator=gt(0.0))
-    """A clean stop (hand over, flush) takes no longer than this."""
+    """The time limit for a graceful shutdown, which transfers leadership and flushes the state."""
     silent_rounds_max: int = attrs.field(default=10, validator=ge(2))
-    """Heartbeat rounds in which nothing at all came over a peer's link; then it is closed, and made anew."""
+    """A peer connection is closed and reopened after this many heartbeat rounds without any incoming data."""
     storage_check_interval_s: float = attrs.field(default=1.0, validator=gt(0.0))
-    """How often the room on the disk is looked at."""
+    """How often the node checks free disk space."""
     tenant_commands_per_s_max: int = attrs.field(default=0, validator=ge(0))
-    """Commands and reads a second from one name, or over one link where no name is proved; 0: as many as there is time
-    for, which all share."""
+    """The rate limit for commands and reads per second. It applies to each authenticated client identity, or to each
+    connection without one. With 0 there is no limit, and clients share the node's capacity fairly.
+    """
     tenant_bytes_per_s_max: int = attrs.field(default=0, validator=ge(0))
-    """Their bytes."""
+    """The rate limit for request bytes per second, applied like ``tenant_commands_per_s_max``; 0 means no limit."""
     idle_timeout_s: float = attrs.field(default=600.0, validator=gt(0.0))
-    """A client that said nothing for this long is disconnected."""
+    """A client that has sent nothing for this long is disconnected."""
 
 
 def _check_admin_address(_options: object, _attribute: object, address: str | None) -> None:
@@ -128,40 +143,40 @@ def _check_admin_address(_options: object, _attribute: object, address: str | No
 
 @attrs.frozen(kw_only=True, field_transformer=kinds_checked)
 class AdminOptions:
-    """Where a node shows its metrics, its health and a page, over HTTP and to be read only.
+    """The read-only HTTP listener for metrics, health checks and the status page: the ``[admin]`` section.
 
-    Raises
-    ------
-    ValueError: the address is none.
+    Raises:
+        ValueError: The address is invalid.
     """
 
     address: str | None = attrs.field(default=None, validator=_check_admin_address)
-    """``host:port``, like ``127.0.0.1:7180``; port 0 takes a free one; None: nowhere."""
+    """The ``host:port`` to listen on, such as ``127.0.0.1:7180``. Port 0 picks a free port; None disables the listener.
+    """
 
 
 def _as_path(path: object) -> Path:
     if not isinstance(path, str | Path) or not str(path) or "\0" in str(path):
-        raise TypeError(f"data_dir is a path, as text or a pathlib.Path, not {path!r:.100}")
+        raise TypeError(f"data_dir must be a str or a pathlib.Path, not {path!r:.100}")
     return whole_path(path)
 
 
 def _by_node(members: Mapping[NodeId, str] | Mapping[str, str]) -> dict[NodeId, str]:
     if not isinstance(members, Mapping):
-        raise TypeError(f'members maps nodes to addresses, like {{"n1": "10.0.0.1:7101"}}; it is no {_kind(members)}')
+        raise TypeError(f'members must map nodes to addresses, like {{"n1": "10.0.0.1:7101"}}; got {_kind(members)}')
     found: dict[NodeId, str] = {}
     for name, address in members.items():
         if not isinstance(address, str):
-            raise TypeError(f'members: {name!r} has {address!r}; an address is text, "host:port"')
+            raise TypeError(f'members: the address of {name!r} must be a "host:port" string, not {address!r}')
         node = _node(name)
         if node in found:
             raise ValueError(f"members: n{node} is named twice; name each node once.")
-        found[node] = str.__str__(address)  # the others are told it, and no encoder takes a subclass
+        found[node] = str.__str__(address)  # the address is sent to peers, and the encoder rejects str subclasses
     return found
 
 
 def _node(name: object) -> NodeId:
     if not isinstance(name, str | int):
-        raise TypeError(f'members: {name!r} is no node; nodes are called "n1", "n2" and so on')
+        raise TypeError(f'members: {name!r} is not a node name; use "n1", "n2" and so on')
     try:
         return parse_node(str(name))
     except ValueError as error:
@@ -176,12 +191,12 @@ def _check_kind(_config: object, attribute: attrs.Attribute[Any], value: Any) ->
     kind: type = attribute.default.factory  # type: ignore[union-attr]
     if not isinstance(value, kind):
         name = kind.__name__
-        raise TypeError(f"{attribute.name} is a {name}, not a {_kind(value)}: {attribute.name}={name}(...)")
+        raise TypeError(f"{attribute.name} must be a {name}, not a {_kind(value)}: {attribute.name}={name}(...)")
 
 
 def _check_text(_config: object, attribute: attrs.Attribute[Any], value: Any) -> None:
     if not isinstance(value, str):
-        raise TypeError(f"{attribute.name} is text, not {value!r}")
+        raise TypeError(f"{attribute.name} must be a str, not {value!r}")
 
 
 def _check_members(_config: object, _attribute: object, members: Mapping[NodeId, str]) -> None:
@@ -215,26 +230,24 @@ def _check_state_machine(_config: object, _attribute: object, name: str) -> None
 
 @attrs.frozen(kw_only=True)
 class ReplicaConfig:
-    """Everything a replica is told from outside; which node it is says its data directory.
+    """The complete configuration of a replica. The node's id is not a setting: it is stored in the data directory.
 
-    Parameters
-    ----------
-    data_dir: a directory that ``replog init`` or ``format_directory`` formatted; text, or a ``pathlib.Path``. It stays
-        the same when the program changes its working directory.
-    members: whom to ask first, ``{"n1": "host:port", ...}``, a ``NodeId`` is as good as its name: where a node is
-        reached, by the others and by clients, as long as the log says nothing else. A founder's names every founder.
-    bind: ``host:port`` to listen on; empty: the node's own address in ``members``, else the one in the log.
-    state_machine: ``module:Class``; needed by ``replog serve`` only.
-    insecure: let strangers who reach the node's address do what they like with it; needed to listen beyond loopback
-        without TLS.
-    access: who may do what, ``{"client/shop-*": ("read", "write")}``; empty: see ``access.USUAL_RULES``.
-    paxos, sessions: the same on every member of a cluster.
-    log, transport, tls, node, admin: each node's own.
+    Args:
+        data_dir: A directory formatted by ``replog init`` or ``format_directory``, as a str or ``pathlib.Path``. It is
+            made absolute, so changing the working directory later has no effect.
+        members: The nodes to contact first, as ``{"n1": "host:port", ...}``; a key may also be a ``NodeId``. Peers and
+            clients use these addresses unless the log records others. A founding member must list all founders.
+        bind: The ``host:port`` to listen on. The default is this node's address in ``members``, or else in the log.
+        state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
+        insecure: Allow listening on a non-loopback address without TLS. Any host that can connect gets full control.
+        access: The roles of each client identity, such as ``{"client/shop-*": ("read", "write")}``. If it is empty,
+            ``authorization.USUAL_RULES`` applies.
+        paxos, sessions: Settings that must be the same on all members of a cluster.
+        log, transport, tls, node, admin: Settings that may differ between nodes.
 
-    Raises
-    ------
-    TypeError: a setting is of another kind.
-    ValueError: a setting is impossible, or two of them contradict each other.
+    Raises:
+        TypeError: A setting has the wrong type.
+        ValueError: A setting is invalid, or two settings contradict each other.
     """
 
     data_dir: Path = attrs.field(converter=_as_path)
@@ -266,8 +279,7 @@ class ReplicaConfig:
         self._check_frames()
 
     def _check_frames(self) -> None:
-        """Each node takes from the others what [paxos] says, which is the same on all: what one sends by its own
-        settings must be no more."""
+        """Check that this node's frame sizes are compatible with the cluster-wide limits in ``[paxos]``."""
         frame_bytes = max(self.paxos.window_bytes, self.paxos.piece_bytes_max)
         needed = frame_bytes + ENVELOPES_BYTES_MAX
         if self.transport.peer_payload_bytes_max < needed:

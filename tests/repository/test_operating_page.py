@@ -124,7 +124,7 @@ def logged_events() -> Iterator[str]:
     yield from (kind.value for kind in NoticeKind)
     for path in (ROOT / "replog").rglob("*.py"):
         source = path.read_text()
-        if not any(word in source for word in ("structlog", "Logger", "EventLog", "LinkNotes", "_notes.")):
+        if not any(word in source for word in ("structlog", "Logger", "EventLog", "LinkLog")):
             continue
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.args:

@@ -1,10 +1,8 @@
-"""Who has changed something about the cluster, and who was not let do it: three events that say nothing else.
+"""The audit log: who performed an administrative action, and whose request was refused.
 
-What was done is told each time. What was not is told as seldom as everything that a stranger makes a node say
-(``link_notes``), with how many more there were. What somebody tries again and again counts once a second: else telling
-of it would take more of the node than all the rest.
-
-Never: tell what a request holds.
+Completed actions are always logged. Refusals are rate-limited by ``link_log``, with a count of the suppressed lines. A
+repeated refusal is counted only once per second, because logging it would cost more than refusing it. Request contents
+are never logged.
 """
 
 from __future__ import annotations
@@ -17,21 +15,22 @@ from replog.node.interface.authorization import Caller
 
 
 class Audit:
-    """One node's."""
+    """Writes one node's audit events."""
 
     def __init__(self, log: EventLog) -> None:
         self._log = log
         self.now_s = 0.0
-        """Of the turn: no clock is read, so a recorded life tells the same when it is lived again."""
+        """The time of the current turn. Reading no clock keeps the audit events the same when a recording is replayed.
+        """
         self._readers: WeakSet[Caller] = WeakSet()
         self._refused: set[tuple[str | int, str]] = set()
-        """Who was refused what in this second."""
+        """The pairs of tenant and request type that were refused in the current second."""
         self._second = 0
         self.proposed_change: dict[str, Any] | None = None
         """The log fields of the membership change that this node proposed and has not seen chosen."""
 
     def on_asked(self, caller: Caller, what: str, reason: str, **facts: Any) -> None:
-        """An administrator's call, which is carried out unless there is a ``reason`` not to."""
+        """Log an administrative request as done, or as refused if ``reason`` is not empty."""
         if reason:
             self.on_refused(caller, what, reason)
         else:
@@ -50,13 +49,13 @@ class Audit:
         self.proposed_change = None
 
     def on_state_read(self, caller: Caller) -> None:
-        """Told once a link: a state is read in many pieces."""
+        """Log a snapshot download once per connection, although it takes many chunk requests."""
         if caller not in self._readers:
             self._readers.add(caller)
             self.on_asked(caller, "read_state", "")
 
     def on_refused(self, caller: Caller, what: str, reason: str) -> None:
-        """Somebody lacks a role, is above his rate, or asks for what can't be done."""
+        """Log a request that was refused for a missing role, a rate limit or an invalid argument."""
         if (second := int(self.now_s)) != self._second:
             self._second = second
             self._refused.clear()

@@ -1,10 +1,8 @@
-"""What waits, by whose it is: everybody has his turn, however much another one has brought.
+"""A fair queue that serves tenants in turn, however much each has queued.
 
-Deficit round robin (Shreedhar and Varghese, 1995): who has had more than a turn is worth lets as many turns pass. Who
-comes and owes nothing is next (as in FQ-CoDel, RFC 8290): one who asks for little waits for nobody's turn but the one
-under way.
-
-Never: look at what waits.
+It uses deficit round robin (Shreedhar and Varghese, 1995): a tenant that overspends its quantum skips rounds until the
+debt is paid. A newly active tenant without debt is served next, as in FQ-CoDel (RFC 8290), so a light user waits only
+for the item in progress.
 """
 
 from __future__ import annotations
@@ -16,72 +14,74 @@ from typing import Final, Generic, TypeVar
 _T = TypeVar("_T")
 
 TURN_COST: Final = 16 * 1024
-"""What everybody may take in a turn; in the unit of the costs, which are about bytes."""
+"""The quantum: the cost that each tenant may spend per round. Costs are roughly in bytes."""
 _FAR_MORE: Final = 8
 
 
-class _Line(Generic[_T]):
+class _TenantQueue(Generic[_T]):
     __slots__ = ("cost", "credit", "waiting")
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[_T, int]] = deque()
         self.cost = 0
-        """Of all that waits."""
+        """The total cost of the queued items."""
         self.credit = TURN_COST
 
 
 class FairQueue(Generic[_T]):
-    """A queue for each of those that something is of."""
+    """One FIFO queue per tenant, served by deficit round robin."""
 
     def __init__(self) -> None:
-        self._lines: OrderedDict[Hashable, _Line[_T]] = OrderedDict()
-        """The next one first. One that is empty stays until its debt is paid, or nothing waits at all."""
+        self._queues: OrderedDict[Hashable, _TenantQueue[_T]] = OrderedDict()
+        """The queues in service order. An empty queue stays until its debt is paid or all queues are empty."""
         self.count = 0
-        """How many things wait."""
+        """The total number of queued items."""
 
     @property
     def is_flooded(self) -> bool:
-        """Whether somebody who has brought little waits beside one who has brought far more."""
-        costs = [line.cost for line in self._lines.values() if line.waiting]
+        """Whether one waiting tenant has queued far more than another."""
+        costs = [queue.cost for queue in self._queues.values() if queue.waiting]
         return bool(costs) and _FAR_MORE * min(costs) < max(costs)
 
-    def put(self, whose: Hashable, thing: _T, cost: int) -> None:
-        """Behind everything else of the same one."""
-        line = self._lines.get(whose)
-        if line is None:
-            line = self._lines[whose] = _Line()
+    def put(self, tenant: Hashable, item: _T, cost: int) -> None:
+        """Append an item to a tenant's queue."""
+        queue = self._queues.get(tenant)
+        if queue is None:
+            queue = self._queues[tenant] = _TenantQueue()
             if self.count:
-                self._lines.move_to_end(whose, last=False)
-        line.waiting.append((thing, cost))
-        line.cost += cost
+                self._queues.move_to_end(tenant, last=False)
+        queue.waiting.append((item, cost))
+        queue.cost += cost
         self.count += 1
 
-    def put_back(self, whose: Hashable, thing: _T, cost: int) -> None:
-        """What is left of something that was taken: before all else of the same one, whose turn is over. Its cost is
-        not counted twice."""
-        self.put(whose, thing, cost)
-        line = self._lines[whose]
-        line.waiting.rotate(1)
-        line.credit = min(line.credit + cost, TURN_COST)
-        self._lines.move_to_end(whose)
+    def put_back(self, tenant: Hashable, item: _T, cost: int) -> None:
+        """Return the unfinished rest of an item to the front of its tenant's queue, and end that tenant's turn.
+
+        The cost of the rest is refunded, so that it is not charged twice.
+        """
+        self.put(tenant, item, cost)
+        queue = self._queues[tenant]
+        queue.waiting.rotate(1)
+        queue.credit = min(queue.credit + cost, TURN_COST)
+        self._queues.move_to_end(tenant)
 
     def take(self) -> _T:
-        """The next one's first; there must be one."""
-        assert self.count, "nothing waits"
-        lines = self._lines
+        """Remove and return the next item in fair order. The queue must not be empty."""
+        assert self.count, "the queue is empty"
+        queues = self._queues
         while True:
-            whose = next(iter(lines))
-            line = lines[whose]
-            if line.credit <= 0:
-                line.credit += TURN_COST
-                lines.move_to_end(whose)
-            elif not line.waiting:
-                del lines[whose]
+            tenant = next(iter(queues))
+            queue = queues[tenant]
+            if queue.credit <= 0:
+                queue.credit += TURN_COST
+                queues.move_to_end(tenant)
+            elif not queue.waiting:
+                del queues[tenant]
             else:
-                thing, cost = line.waiting.popleft()
-                line.cost -= cost
-                line.credit -= cost
+                item, cost = queue.waiting.popleft()
+                queue.cost -= cost
+                queue.credit -= cost
                 self.count -= 1
                 if not self.count:
-                    lines.clear()  # there is nobody who could have waited for another
-                return thing
+                    queues.clear()  # debts matter only while tenants compete
+                return item

@@ -1,9 +1,7 @@
-"""What clients have sent and nobody has looked at yet: each client's in its order, and everybody in his turn.
+"""Queue unprocessed client events, in order for each client and fairly between tenants.
 
-So neither a frame that takes long nor thousands of them, over however many links, hold up anybody but whoever sent
-them. All of it counts as kept for him (``shares``), whatever it is: an unread ping takes memory, too.
-
-Never: let one client's events overtake one another.
+A large frame or a flood of frames, over any number of connections, delays only the tenant that sent it. Every queued
+message counts against that tenant's memory quota, even a ping.
 """
 
 from __future__ import annotations
@@ -19,28 +17,28 @@ from .reads import size_of_requests
 
 ClientEvent = ClientOpened | ClientMessages | ClientClosed
 _Waiting = tuple[ClientEvent, Hashable, int]
-"""With whose it is, and what is kept for it."""
+"""An event, its tenant and the bytes charged to the tenant's quota."""
 
 _PIECE_MESSAGES = 256
-"""So many are looked at before it is another one's turn."""
+"""The number of messages from one frame that are handled before another tenant is served."""
 _MESSAGE_COST = 256
-"""Of what a message costs beside its bytes; see ``turns``."""
+"""The fixed scheduling cost of a message, in addition to its bytes; see ``fair_queue``."""
 _MEMBER_BYTES = 512
-"""About what a member takes that is described."""
+"""The approximate memory size of one member in a membership change request."""
 
 
 class ClientInbox:
-    """See the top of the module; ``kept`` counts what waits."""
+    """The queue of unprocessed client events. ``quota`` tracks their memory use."""
 
-    def __init__(self, kept: MemoryQuota) -> None:
-        self._kept = kept
+    def __init__(self, quota: MemoryQuota) -> None:
+        self._quota = quota
         self.waiting: FairQueue[_Waiting] = FairQueue()
-        """Not to be changed from outside."""
+        """The queued events; read-only for callers."""
         self.tenants: dict[int, Hashable] = {}
-        """Whose share each link takes from (``access.Caller``); not to be changed from outside."""
+        """The tenant of each connection (see ``authorization.Caller``); read-only for callers."""
 
     def put(self, event: ClientEvent) -> None:
-        """Behind all that the same one has sent."""
+        """Append an event to its tenant's queue."""
         if type(event) is not ClientMessages:
             if type(event) is ClientOpened:
                 self.tenants[event.client] = event.name or event.client
@@ -54,32 +52,32 @@ class ClientInbox:
                 self._put(ClientMessages(event.client, piece), self.waiting.put)
 
     def put_back(self, rest: ClientMessages) -> None:
-        """What a turn had no time for: before all that its client has sent since, behind the others."""
+        """Requeue messages that did not fit in a turn, ahead of the tenant's later events but behind other tenants."""
         self._put(rest, self.waiting.put_back)
 
     def _put(self, event: ClientMessages, put: Callable[[Hashable, _Waiting, int], None]) -> None:
         cost = weight = 0
-        weight_min = self._kept.weight_min
+        weight_min = self._quota.weight_min
         for message in event.messages:
             carried = len(message.submission) if type(message) is Submit else _size(message)
             cost += carried + _MESSAGE_COST
             weight += carried if carried > weight_min else weight_min
         tenant = self.tenants.get(event.client, event.client)
-        self._kept.add(tenant, weight)
+        self._quota.add(tenant, weight)
         put(tenant, (event, tenant, weight), cost)
 
     def take(self) -> ClientEvent:
-        """The next one's first; there must be one."""
+        """Remove and return the next event in fair order. The queue must not be empty."""
         event, tenant, weight = self.waiting.take()
         if weight:
-            self._kept.add(tenant, -weight)
+            self._quota.add(tenant, -weight)
         elif type(event) is ClientClosed:
             self.tenants.pop(event.client, None)
         return event
 
 
 def _size(message: ClientMessage) -> int:
-    """What it carries, and what holds that."""
+    """Return the approximate memory size of a message's payload."""
     if type(message) is Query:
         return size_of_requests(message)
     return _MEMBER_BYTES * len(message.described) if type(message) is ChangeMembersRequest else 0

@@ -1,4 +1,4 @@
-"""Answers reads by the state machine: whatever its ``query`` does wrong is an answer, and never the node's end."""
+"""Run the state machine's ``query``. An error in it becomes a failed answer and never stops the node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ANSWER_BYTES_MAX = 32 * 2**20
 
 
 class Queried(Protocol):
-    """What is asked: an ``Applier``."""
+    """The part of ``Applier`` that runs queries."""
 
     @property
     def failure(self) -> StorageError | None: ...
@@ -23,32 +23,31 @@ class Queried(Protocol):
 
 
 def checked(answer: bytes) -> bytes:
-    """What ``query`` returned. Raises ``TypeError`` or ``ValueError`` if it is no answer."""
+    """Return ``answer``. Raise ``TypeError`` if it is not bytes, or ``ValueError`` if it is too large."""
     if type(answer) is not bytes:
         raise TypeError(f"query must return bytes, not {type(answer).__name__}")
     if len(answer) > ANSWER_BYTES_MAX:
-        raise ValueError(f"an answer has at most {ANSWER_BYTES_MAX:,} bytes, not {len(answer):,}")
+        raise ValueError(f"a query's answer must be at most {ANSWER_BYTES_MAX:,} bytes, not {len(answer):,}")
     return answer
 
 
 @trio.lowlevel.enable_ki_protection
 def answer_query(state: Queried, request: bytes) -> tuple[bytes, bool]:
-    """The answer to a read, and whether the query failed; then the answer is the error's text.
+    """Run a query, and return its answer and whether it failed. The answer of a failed query is the error text.
 
-    ``query`` is not ours: it may raise anything at all. An interrupt from the keyboard waits meanwhile, so what looks
-    like one is a failure of the query too.
+    ``query`` is user code and may raise anything. A real Ctrl-C is deferred meanwhile, so a ``KeyboardInterrupt`` also
+    counts as a failure of the query. The query runs in its own ``contextvars`` context. The recursion limit is restored
+    afterwards, because a low limit would crash the node.
 
-    It has a context of its own, and the recursion limit is put back: a low one that it left behind would end the node.
-
-    Raises ``StorageError`` if the state itself could not be read, also if ``query`` kept that to itself: an answer from
-    such a state would be wrong.
+    Raises:
+        StorageError: The state could not be read, even if ``query`` caught the error. The answer would be wrong.
     """
     limit = get_limit()
     try:
         answer, is_failed = checked(Context().run(state.query, request)), False
     except BaseException as error:
         set_limit(limit)
-        BaseException.with_traceback(error, None)  # holds what the query had in its hands, perhaps all memory
+        BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive, which may be huge
         answer, is_failed = error_text(error), True
     if get_limit() != limit:
         set_limit(limit)

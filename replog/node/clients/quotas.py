@@ -1,6 +1,6 @@
-"""What one tenant may take of a node over all his links: of its memory by itself, of its time at most so much a second.
+"""Per-tenant memory quotas and rate limits, which drive backpressure on client connections.
 
-Never: look at what is asked.
+A tenant is an authenticated client identity with all its connections, or else a single connection.
 """
 
 from __future__ import annotations
@@ -9,35 +9,34 @@ from collections.abc import Hashable
 from typing import Final
 
 BURST_S: Final = 1.0
-"""So much of a tenant's rate may come at once."""
+"""The burst size of the rate limit, in seconds of the configured rate."""
 _TENANTS_MAX: Final = 4096
 
 
 class MemoryQuota:
-    """What is kept of what clients ask until it is done, by tenant (``access.Caller``).
+    """Tracks the memory of pending client requests per tenant.
 
-    Nobody may have more than is still free. So one who sends more than is done has half of all, two have a third each,
-    and there is always room for one who comes later (Choudhury and Hahne's dynamic threshold, 1998). Who has nothing
-    here is let in even where a frame has taken more than there was.
+    A tenant may hold no more than is still free (Choudhury and Hahne's dynamic threshold, 1998). So one flooding tenant
+    gets half of the total, two get a third each, and there is always capacity for a newcomer. A tenant that holds
+    nothing is admitted even if a large frame has overdrawn the total.
 
-    Parameters
-    ----------
-    bytes_max, submissions_max: of all clients together.
+    Args:
+        bytes_max, submissions_max: The limits for all clients together.
     """
 
     def __init__(self, bytes_max: int, submissions_max: int) -> None:
         self._bytes_max = bytes_max
         self.weight_min = max(1, bytes_max // submissions_max)
-        """A small message counts as much as leaves room for no more than ``submissions_max``."""
+        """The minimum charge for a message. It keeps the number of small messages within ``submissions_max``."""
         self._bytes_of: dict[Hashable, int] = {}
         self.bytes = 0
 
     def weight(self, size: int) -> int:
-        """Of a message that carries so many bytes."""
+        """Return the charge for a message with a payload of ``size`` bytes."""
         return max(size, self.weight_min)
 
     def add(self, tenant: Hashable, size: int) -> None:
-        """So much more, or less, is kept for him."""
+        """Charge ``size`` bytes to a tenant, or release them if ``size`` is negative."""
         self.bytes += size
         held = self._bytes_of.get(tenant, 0) + size
         if held:
@@ -45,17 +44,16 @@ class MemoryQuota:
         else:
             self._bytes_of.pop(tenant, None)
 
-    def is_too_much(self, tenant: Hashable) -> bool:
+    def is_over_quota(self, tenant: Hashable) -> bool:
         held = self._bytes_of.get(tenant, 0)
         return held > 0 and held > self._bytes_max - self.bytes
 
 
 class Rates:
-    """What each tenant has taken of the rates that are set: a token bucket, kept as the time at which it is full again.
+    """A token-bucket rate limiter per tenant. Each bucket is stored as the time at which it will be full again.
 
-    Parameters
-    ----------
-    commands_per_s, bytes_per_s: for each tenant; 0: as much as there is.
+    Args:
+        commands_per_s, bytes_per_s: The limits for each tenant; 0 means no limit.
     """
 
     def __init__(self, commands_per_s: int, bytes_per_s: int) -> None:
@@ -65,7 +63,7 @@ class Rates:
         self._full_at_s: dict[Hashable, float] = {}
 
     def take(self, tenant: Hashable, commands: int, size: int, now_s: float) -> bool:
-        """Whether the tenant may have these, which are then counted. What is larger than the bucket goes into debt."""
+        """Return whether a request is within the rate limit, and charge it if so. A large one overdraws the bucket."""
         full_at_s = max(self._full_at_s.pop(tenant, now_s), now_s)
         is_free = full_at_s < now_s + BURST_S
         if is_free:
@@ -76,8 +74,7 @@ class Rates:
         return is_free
 
     def debt_s(self, tenant: Hashable, now_s: float) -> float:
-        """How long until the tenant may have more, if half of its bucket is used up: it is better read later than
-        refused."""
+        """Return how long to pause a tenant whose bucket is over half empty. Backpressure is better than a refusal."""
         return max(0.0, self._full_at_s.get(tenant, now_s) - now_s - BURST_S / 2)
 
     def _forget(self, now_s: float) -> None:

@@ -1,66 +1,53 @@
-"""Reads that clients wait for: until a leader has confirmed them, until their slot is applied, until their turn comes.
+"""Track client reads while they wait for leadership confirmation (ReadIndex), for their slot, and for their turn.
 
-Everybody's reads are answered in turns, so one who asks for much does not keep the others waiting.
-
-Never: let a query that fails reach anybody but its asker.
+Reads are answered in fair order, so a client with many reads does not delay the others. A failing query affects only
+the client that sent it.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Protocol
 
 import attrs
 
 from replog.histogram import Histogram
 from replog.node.interface.authorization import Caller
-from replog.node.interface.client_link import ClientLink, NodePosition
+from replog.node.interface.client_link import Attempt, ClientLink, SendToClient
 from replog.paxos.effects import ReadReady, Refusal
-from replog.wire.client_messages import NodeMessage, Query, QueryAnswers, QueryRefused
+from replog.wire.client_messages import Query, QueryAnswers, QueryRefused
 
 from .fair_queue import FairQueue
+from .position import NodePosition
 from .quotas import MemoryQuota
 from .refusals import REASONS
 
 ANSWERS_BYTES_MAX = 4 * 2**20
-"""Answers to reads that wait on one link; the rest is asked for when they have been taken."""
+"""The limit on unsent answers for one connection. Further queries run once the client has read them (backpressure)."""
 ANSWERS_A_TURN_BYTES = 8 * 2**20
-"""Answers to reads that are made before those there are have left, or are waited for (``net.memory_budget``)."""
+"""The limit on answers produced in one turn, before they are sent or counted against ``net.memory_budget``."""
 _REQUEST_BYTES = 64
-"""About what a request takes in memory beside its bytes."""
+"""The approximate memory overhead of one request."""
 _REQUEST_COST = 100
-"""Of what a query costs beside its bytes; one without requests has an answer, too."""
+"""The fixed scheduling cost of one request. A query without requests is charged once, because it is also answered."""
 
 Answer = Callable[[bytes], tuple[bytes, bool]]
 """See ``queries.answer_query``."""
 
 
-class Speaker(Protocol):
-    """Whoever tells clients something: ``clients.Clients``."""
-
-    def is_here(self, link: ClientLink) -> bool: ...
-
-    def say(self, link: ClientLink, message: NodeMessage, weight_bytes: int = 0) -> None: ...
-
-    def say_not_leader(self, link: ClientLink) -> None: ...
-
-    def attempt(self, link: ClientLink, serve: Callable[..., int], *arguments: object) -> int | None: ...
-
-
 def size_of_requests(message: Query) -> int:
-    """In memory, where small ones take far more than on the wire."""
+    """Return the memory that a query's requests use. Small requests take far more memory than wire bytes."""
     return sum(map(len, message.requests)) + _REQUEST_BYTES * len(message.requests)
 
 
 @attrs.define(eq=False)
-class _Asked:
-    """Reads of one message, and how many of them have been answered."""
+class _PendingRead:
+    """The reads of one ``Query`` message, and the number answered so far."""
 
     caller: Caller
     message: Query
     weight_bytes: int
-    asked_at_s: float = 0.0
+    received_at_s: float = 0.0
     answered: int = 0
 
     @property
@@ -69,65 +56,81 @@ class _Asked:
 
 
 class ClientReads:
-    """All reads that are not answered.
+    """The unanswered reads of all clients.
 
-    Parameters
-    ----------
-    kept: counts what they take.
+    Args:
+        quota: Tracks the memory that the reads use.
+        send: Queues a message for a client.
+        redirect: Sends the leader's address to a client.
+        attempt: Calls a function for one client, and closes that client's connection if it raises.
+        is_connected: Returns whether a client is still connected.
     """
 
-    def __init__(self, position: NodePosition, speaker: Speaker, kept: MemoryQuota) -> None:
+    def __init__(
+        self,
+        position: NodePosition,
+        quota: MemoryQuota,
+        *,
+        send: SendToClient,
+        redirect: Callable[[ClientLink], None],
+        attempt: Attempt,
+        is_connected: Callable[[ClientLink], bool],
+    ) -> None:
         self._position = position
-        self._speaker = speaker
-        self._kept = kept
-        self._asked: dict[int, _Asked] = {}
+        self._send = send
+        self._redirect = redirect
+        self._attempt = attempt
+        self._is_connected = is_connected
+        self._quota = quota
+        self._pending: dict[int, _PendingRead] = {}
         self._waiting: list[ReadReady] = []
-        self._due: FairQueue[_Asked] = FairQueue()
-        self._held: dict[ClientLink, deque[_Asked]] = {}
-        """Of links that are full. Once one has room its reads are due, one behind the other: nobody else's turn passes
-        with looking at them."""
+        self._due: FairQueue[_PendingRead] = FairQueue()
+        self._held: dict[ClientLink, deque[_PendingRead]] = {}
+        """Reads that are parked because their connection is full. They are released one at a time as it drains, so that
+        they take no time from other clients.
+        """
         self._answer_bytes: dict[ClientLink, int] = {}
         self._next_id = 0
         self.confirming_us = Histogram()
-        """How long a quorum took to say that this node leads still, for each message of reads."""
+        """The histogram of the time that a quorum took to confirm leadership, per ``Query`` message."""
 
     @property
     def under_way(self) -> int:
-        """Linearizable ones, until they are answered: while nothing is applied, those that are confirmed wait too."""
-        return len(self._asked)
+        """The number of pending linearizable reads, including confirmed ones whose slot is not applied yet."""
+        return len(self._pending)
 
     def are_ready(self) -> bool:
-        """Whether any read is confirmed, or asks for no confirmation, and its link has room for the answer."""
+        """Return whether any confirmed or stale read has buffer space on its connection for the answer."""
         if self._due.count or self._waiting:
             return True
-        return max(map(self._room_bytes, self._held)) > 0 if self._held else False
+        return max(map(self._free_bytes, self._held)) > 0 if self._held else False
 
     def begin(self, caller: Caller, message: Query, now_s: float) -> int:
-        """Remember a linearizable read; returns its id."""
+        """Register a linearizable read, and return its id."""
         self._next_id += 1
-        asked = self._asked[self._next_id] = self._keep(caller, message)
-        asked.asked_at_s = now_s
+        read = self._pending[self._next_id] = self._reserve(caller, message)
+        read.received_at_s = now_s
         return self._next_id
 
     def forget(self, link: ClientLink) -> None:
-        """Whoever asked has gone."""
-        for read_id in [read_id for read_id, asked in self._asked.items() if asked.caller.link is link]:
-            self._let_go(self._asked.pop(read_id))
-        for asked in self._held.pop(link, ()):
-            self._let_go(asked)
+        """Drop the reads of a client that has disconnected."""
+        for read_id in [read_id for read_id, read in self._pending.items() if read.caller.link is link]:
+            self._release(self._pending.pop(read_id))
+        for read in self._held.pop(link, ()):
+            self._release(read)
 
     def refuse(self, read_id: int, refusal: Refusal) -> None:
-        asked = self._asked.pop(read_id, None)
-        if asked is None:
-            return  # whoever asked has gone
-        self._let_go(asked)
-        link, message = asked.caller.link, asked.message
-        self._speaker.say(link, QueryRefused(message.first_id, len(message.requests), refusal.value, REASONS[refusal]))
+        read = self._pending.pop(read_id, None)
+        if read is None:
+            return  # the client has disconnected
+        self._release(read)
+        link, message = read.caller.link, read.message
+        self._send(link, QueryRefused(message.first_id, len(message.requests), refusal.value, REASONS[refusal]), 0)
         if refusal is Refusal.NOT_LEADER:
-            self._speaker.say_not_leader(link)
+            self._redirect(link)
 
     def refuse_waiting(self) -> None:
-        """This node leads no more, and may apply what they wait for late or never; the leader answers sooner."""
+        """Reject confirmed reads after losing leadership, because this node may apply their slots late or never."""
         waiting, self._waiting = self._waiting, []
         for ready in waiting:
             for read_id in ready.read_ids:
@@ -137,72 +140,71 @@ class ClientReads:
         for ready in reads:
             self._waiting.append(ready)
             for read_id in ready.read_ids:
-                if (asked := self._asked.get(read_id)) is not None:
-                    self.confirming_us.add(int(1e6 * (now_s - asked.asked_at_s)))
+                if (read := self._pending.get(read_id)) is not None:
+                    self.confirming_us.add(int(1e6 * (now_s - read.received_at_s)))
 
     def answer_soon(self, caller: Caller, message: Query) -> None:
-        """Answer reads from the state as it stands when their turn comes, in this turn if their link has room."""
-        self._put_due(self._keep(caller, message))
+        """Queue a stale read. It is answered in this turn if the client's connection has buffer space."""
+        self._put_due(self._reserve(caller, message))
 
-    def _keep(self, caller: Caller, message: Query) -> _Asked:
-        weight_bytes = self._kept.weight(size_of_requests(message))
-        asked = _Asked(caller, message, weight_bytes)
-        self._kept.add(caller.tenant, weight_bytes)
-        return asked
+    def _reserve(self, caller: Caller, message: Query) -> _PendingRead:
+        weight_bytes = self._quota.weight(size_of_requests(message))
+        read = _PendingRead(caller, message, weight_bytes)
+        self._quota.add(caller.tenant, weight_bytes)
+        return read
 
-    def _let_go(self, asked: _Asked) -> None:
-        self._kept.add(asked.caller.tenant, -asked.weight_bytes)
+    def _release(self, read: _PendingRead) -> None:
+        self._quota.add(read.caller.tenant, -read.weight_bytes)
 
-    def _put_due(self, asked: _Asked) -> None:
-        self._due.put(asked.caller.tenant, asked, asked.cost)
+    def _put_due(self, read: _PendingRead) -> None:
+        self._due.put(read.caller.tenant, read, read.cost)
 
     def answer(self, answer: Answer, is_over: Callable[[], bool]) -> bool:
-        """Answer the reads whose slot has been applied, as far as their links take the answers and until it
-        ``is_over``.
+        """Answer the reads whose slot has been applied, until ``is_over`` returns true or their connections are full.
 
-        Returns whether somebody could take more at once.
+        Returns whether more reads can be answered immediately.
         """
         if self._waiting:
             self._gather_due()
         for link in list(self._held):
             self._put_next_due(link)
-        due, rest = self._due, list[_Asked]()
+        due, rest = self._due, list[_PendingRead]()
         is_more = False
         answered_bytes = 0
         while due.count:
-            asked = due.take()
-            link = asked.caller.link
-            if not self._speaker.is_here(link):
-                self._let_go(asked)
+            read = due.take()
+            link = read.caller.link
+            if not self._is_connected(link):
+                self._release(read)
                 continue
-            if self._room_bytes(link) <= 0:
-                self._hold(asked)
+            if self._free_bytes(link) <= 0:
+                self._hold(read)
             else:
-                answered_bytes += self._speaker.attempt(link, self._answer, asked, answer, is_over) or 0
-                if asked.answered < len(asked.message.requests):
-                    rest.append(asked)
+                answered_bytes += self._attempt(link, self._answer, read, answer, is_over) or 0
+                if read.answered < len(read.message.requests):
+                    rest.append(read)
                     is_more = is_more or not link.unsent_bytes
                 else:
-                    self._let_go(asked)
+                    self._release(read)
                     self._put_next_due(link)
             if answered_bytes >= ANSWERS_A_TURN_BYTES or is_over():
                 is_more = is_more or due.count > 0
                 break
-        for asked in rest:
-            self._put_due(asked)
+        for read in rest:
+            self._put_due(read)
         self._answer_bytes.clear()
         return is_more or any(not link.unsent_bytes for link in self._held)
 
-    def _room_bytes(self, link: ClientLink) -> int:
+    def _free_bytes(self, link: ClientLink) -> int:
         return ANSWERS_BYTES_MAX - link.unsent_bytes - self._answer_bytes.get(link, 0)
 
-    def _hold(self, asked: _Asked) -> None:
-        """Until its link has room; what is answered in part goes on first."""
-        held = self._held.setdefault(asked.caller.link, deque())
-        (held.appendleft if asked.answered else held.append)(asked)
+    def _hold(self, read: _PendingRead) -> None:
+        """Park a read until its connection has buffer space. A partly answered read resumes first."""
+        held = self._held.setdefault(read.caller.link, deque())
+        (held.appendleft if read.answered else held.append)(read)
 
     def _put_next_due(self, link: ClientLink) -> None:
-        if (held := self._held.get(link)) and self._room_bytes(link) > 0:
+        if (held := self._held.get(link)) and self._free_bytes(link) > 0:
             self._put_due(held.popleft())
             if not held:
                 del self._held[link]
@@ -214,31 +216,34 @@ class ClientReads:
                 self._waiting.append(ready)
                 continue
             for read_id in ready.read_ids:
-                if read_id in self._asked:
-                    self._put_due(self._asked.pop(read_id))
+                if read_id in self._pending:
+                    self._put_due(self._pending.pop(read_id))
 
-    def _answer(self, asked: _Asked, answer: Answer, is_over: Callable[[], bool]) -> int:
-        """A small request may have a large answer: no more of them than its link should have to keep, nor for longer
-        than the turn has time. Who asks nothing is told how far it is applied. Returns how many bytes were answered."""
-        link, message, first = asked.caller.link, asked.message, asked.answered
-        room_bytes = self._room_bytes(link)
+    def _answer(self, read: _PendingRead, answer: Answer, is_over: Callable[[], bool]) -> int:
+        """Run a message's queries and return the size of their answers in bytes.
+
+        Small requests can have large answers, so this stops when the connection is full or the turn is over. A message
+        without requests is answered with the applied position only.
+        """
+        link, message, first = read.caller.link, read.message, read.answered
+        free_bytes = self._free_bytes(link)
         answers: list[bytes] = []
         failed: list[int] = []
         for request in message.requests[first:] if first else message.requests:
-            if room_bytes <= 0:
+            if free_bytes <= 0:
                 break
             reply, is_failed = answer(request)
             if is_failed:
                 failed.append(len(answers))
             answers.append(reply)
-            room_bytes -= len(reply)
+            free_bytes -= len(reply)
             if is_over():
                 break
         if not answers and message.requests:
             return 0
-        asked.answered += len(answers)
-        self._answer_bytes[link] = ANSWERS_BYTES_MAX - link.unsent_bytes - room_bytes
-        told = QueryAnswers(message.first_id + first, self._position.applied_through, answers, failed)
+        read.answered += len(answers)
+        self._answer_bytes[link] = ANSWERS_BYTES_MAX - link.unsent_bytes - free_bytes
+        response = QueryAnswers(message.first_id + first, self._position.applied_through, answers, failed)
         answered_bytes = sum(map(len, answers))
-        self._speaker.say(link, told, answered_bytes)
+        self._send(link, response, answered_bytes)
         return answered_bytes

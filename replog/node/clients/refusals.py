@@ -1,7 +1,4 @@
-"""What a client is told of a request that is not done: an answer to each kind, with a code and a sentence.
-
-Never: leave a refusal without its reason.
-"""
+"""Build the refusal for each type of client request. Every refusal has a code and a readable reason."""
 
 from __future__ import annotations
 
@@ -30,14 +27,14 @@ from replog.wire.client_messages import (
 REASONS: Final = {
     Refusal.OVERLOADED: "the leader's queue is full; send less at a time",
     Refusal.TOO_LARGE: "the submission is above batch_bytes_max and was not proposed",
-    Refusal.STORAGE_FULL: "the leader's disk, [log] bytes_max or address space is nearly used up; make room, as "
-    "`replog status` says",
+    Refusal.STORAGE_FULL: "the leader's disk, [log] bytes_max or address space is nearly used up; run "
+    "`replog status` to see which, and free some space",
     Refusal.NOT_LEADER: "this node does not lead",
 }
 
 
 def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
-    """The answer to what is not done."""
+    """Return the reply that refuses ``message``, in the type that the client expects for that request."""
     match message:
         case Submit():
             return SubmissionRefused(message.session, _first_sequence_in(message), code, reason)
@@ -50,7 +47,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
 
 
 def lacking(caller: Caller, message: ClientMessage) -> str:
-    """Why somebody may not ask this."""
+    """Return an error text that names the role that the caller needs for ``message``."""
     role = role_for(message)
     giver = "[access] in the nodes' configuration" if role in GIVEN else "a node's certificate"
     return f"{caller.who} lacks the role {role}, which {giver} gives"

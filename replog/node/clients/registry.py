@@ -1,14 +1,11 @@
-"""What a node owes its clients: whose replies go where, and what waits for each. Reads are answered in
-``client_reads``.
+"""Track a node's connected clients, route replies to them and buffer their outgoing messages.
 
-Everything said to one client in a turn leaves at the end of the turn, as one frame if it is not much. What is much
-waits here, not yet encoded, and leaves frame by frame as the link takes it. It decides nothing about the log: the node
-hands it what was applied, confirmed or refused. A client that does not take its answers is dropped; it comes back and
-asks again under the same numbers.
+All messages for one client are sent at the end of the turn, usually as one frame. A large backlog stays here unencoded,
+and is sent frame by frame as the connection drains. A client that does not read its replies is disconnected; it
+reconnects and retries with the same sequence numbers.
 
-Answers to submissions go to the youngest link that has shown the secret behind their session's key
-(``wire.client_messages.admit``), so nobody can take them from another client; nor can a link that the client has left
-and that is read late.
+Replies to submissions go to the newest connection that has presented the session's secret
+(``wire.client_messages.admit``). So neither another client nor a stale connection of the same client can take them.
 """
 
 from __future__ import annotations
@@ -21,12 +18,13 @@ from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import Submission, first_sequence_of, session_of
 from replog.errors import StorageError, error_text
 from replog.node.event_log import EventLog
-from replog.node.interface.client_link import ClientLink, NodePosition
+from replog.node.interface.client_link import ClientLink
 from replog.paxos.effects import Refusal
 from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 
+from .position import NodePosition
 from .quotas import MemoryQuota
 from .reads import ClientReads
 from .refusals import REASONS
@@ -35,15 +33,15 @@ from .subscriptions import Subscriptions
 _T = TypeVar("_T")
 
 SESSIONS_A_LINK_MAX = 64
-"""A client has one; more are opened where somebody speaks for many, or wants to drive others out."""
+"""The maximum number of sessions on one connection. A normal client has one; a proxy or an abusive client has more."""
 REPLY_FRAME_BYTES = 4 * 2**20
-"""A frame to a client ends when it has grown to this."""
+"""A reply frame is closed once it reaches this size."""
 _MESSAGE_BYTES = 64
-"""About what a message weighs beside what it carries."""
+"""The approximate size of a message without its payload."""
 
 
 class _Outbox:
-    """What one client has still to be sent, and about how many bytes each of it is."""
+    """The unsent messages for one client, with their approximate sizes."""
 
     __slots__ = ("link", "messages", "waiting_bytes", "weights")
 
@@ -58,7 +56,7 @@ class _Outbox:
         return self.waiting_bytes - self.weights[-1] if self.weights else 0
 
     def take_frame(self) -> list[NodeMessage]:
-        """Some of it, from the front; all of it, if it is not much."""
+        """Remove and return the oldest messages, up to about ``REPLY_FRAME_BYTES``."""
         frame = self.messages
         if self.waiting_bytes <= REPLY_FRAME_BYTES:
             self.messages, self.weights, self.waiting_bytes = [], [], 0
@@ -74,35 +72,42 @@ class _Outbox:
 
 
 class Clients:
-    """All clients of one node; every call is synchronous and on the event loop's thread."""
+    """The connected clients of one node. All methods are synchronous and run on the event loop's thread."""
 
     def __init__(
-        self, position: NodePosition, log: EventLog, kept: MemoryQuota, clients_bytes_max: int = 48 * 2**20
+        self, position: NodePosition, log: EventLog, quota: MemoryQuota, clients_bytes_max: int = 48 * 2**20
     ) -> None:
         self._position = position
         self._clients_bytes_max = clients_bytes_max
         self._log = log
         self._routes: dict[bytes, ClientLink] = {}
         self.timed: dict[bytes, tuple[int, str]] = {}
-        """Keys whose clients want to hear where the time went: the trace that was named last, and its first command."""
+        """For each session key that requested timings, the first sequence number and trace id of its latest request."""
         self._keys: dict[ClientLink, dict[bytes, int]] = {}
-        """The sessions that each link speaks for: their keys, and the numbers that they had last."""
+        """The sessions of each connection, as a map from session key to latest session number."""
         self._outboxes: dict[ClientLink, _Outbox] = {}
-        self._talking: dict[ClientLink, _Outbox] = {}
-        self._told_not_leader: dict[ClientLink, None] = {}
-        self.reads = ClientReads(position, self, kept)
-        self.followers = Subscriptions(position, self)
-        self._heard: dict[ClientLink, tuple[int, float]] = {}
+        self._with_backlog: dict[ClientLink, _Outbox] = {}
+        self._redirected: dict[ClientLink, None] = {}
+        self.reads = ClientReads(
+            position,
+            quota,
+            send=self.enqueue,
+            redirect=self.redirect_to_leader,
+            attempt=self.attempt,
+            is_connected=self.is_connected,
+        )
+        self.subscriptions = Subscriptions(position, send=self.enqueue, attempt=self.attempt)
+        self._last_activity: dict[ClientLink, tuple[int, float]] = {}
 
-    # --- who is there ---
+    # --- connections ---
 
     @property
     def links(self) -> Collection[ClientLink]:
-        """Those that are open; it follows what changes."""
+        """A live view of the open client connections."""
         return self._keys
 
-    def is_here(self, link: ClientLink) -> bool:
-        """Whether it is open, as far as this node has heard."""
+    def is_connected(self, link: ClientLink) -> bool:
+        """Return whether the connection is registered, that is, its close event has not been handled yet."""
         return link in self._keys
 
     def open(self, link: ClientLink) -> None:
@@ -110,42 +115,43 @@ class Clients:
         self._outboxes[link] = _Outbox(link)
 
     def close(self, link: ClientLink) -> None:
-        """Forget a client; what it asked for may still happen, and nobody is told here."""
+        """Forget a client. Its submitted commands may still be applied, but their replies are not sent."""
         for key in self._keys.pop(link, ()):
             if self._routes.get(key) is link:
                 del self._routes[key]
                 self.timed.pop(key, None)
         self._outboxes.pop(link, None)
-        self._talking.pop(link, None)
-        self._told_not_leader.pop(link, None)
-        self.followers.forget(link)
-        self._heard.pop(link, None)
+        self._with_backlog.pop(link, None)
+        self._redirected.pop(link, None)
+        self.subscriptions.forget(link)
+        self._last_activity.pop(link, None)
         self.reads.forget(link)
 
     def idle_links(self, before_s: float, now_s: float) -> list[ClientLink]:
-        """Clients that have sent nothing since ``before_s``; to be asked now and then."""
+        """Return the connections that have sent nothing since ``before_s``. Call this periodically."""
         idle: list[ClientLink] = []
         for link in self._keys:
-            seen, since_s = self._heard.get(link, (-1, now_s))
+            seen, since_s = self._last_activity.get(link, (-1, now_s))
             if link.bytes_received != seen:
-                self._heard[link] = (link.bytes_received, now_s)
+                self._last_activity[link] = (link.bytes_received, now_s)
             elif since_s < before_s:
                 idle.append(link)
         return idle
 
     def sizes(self) -> list[Size]:
-        """A client's buffer has room for all that waits for it but the last message."""
+        """Return each client's reply backlog and its limit. Only the last message may exceed the limit."""
         return [
             Size("answers' bytes for a client", outbox.bytes_before_last, link.write_buffer_bytes_max)
             for link, outbox in self._outboxes.items()
         ]
 
-    # --- serving one ---
+    # --- error isolation ---
 
     def attempt(self, link: ClientLink, serve: Callable[..., _T], *arguments: Any) -> _T | None:
-        """Do something for one client; if it goes wrong, that client's link ends and nothing else.
+        """Call ``serve`` for one client. If it raises, close that client's connection and return None.
 
-        Raises ``StorageError``: the node's disk is no client's matter.
+        Raises:
+            StorageError: A disk failure concerns the whole node, so it is not caught.
         """
         try:
             return serve(*arguments)
@@ -159,10 +165,10 @@ class Clients:
         self._log.warning("client_dropped", other=link.peer_address, reason=error_text(error).decode())
         link.close()
 
-    # --- saying ---
+    # --- sending ---
 
-    def say(self, link: ClientLink, message: NodeMessage, weight_bytes: int = 0) -> None:
-        """Put a message behind everything else for this client; ``weight_bytes``: of what it carries, if much."""
+    def enqueue(self, link: ClientLink, message: NodeMessage, weight_bytes: int = 0) -> None:
+        """Queue a message for a client. ``weight_bytes`` is the size of its payload, if that is large."""
         outbox = self._outboxes.get(link)
         if outbox is None:
             return
@@ -170,18 +176,18 @@ class Clients:
             link.close()
             return
         if not outbox.messages:
-            self._talking[link] = outbox
+            self._with_backlog[link] = outbox
         weight_bytes += _MESSAGE_BYTES
         outbox.messages.append(message)
         outbox.weights.append(weight_bytes)
         outbox.waiting_bytes += weight_bytes
 
     def send(self) -> None:
-        """Everything this turn has for each client, as far as its link takes it; the rest when it is drained."""
-        if not self._talking:
+        """Write the queued messages to each client until its connection is full. The rest is sent when it drains."""
+        if not self._with_backlog:
             return
-        talking, self._talking = self._talking, {}
-        for link, outbox in talking.items():
+        with_backlog, self._with_backlog = self._with_backlog, {}
+        for link, outbox in with_backlog.items():
             try:
                 while outbox.messages and not link.unsent_bytes and not link.is_closed:
                     if not link.write(encode_frame(Kind.NODE, outbox.take_frame())):
@@ -189,28 +195,28 @@ class Clients:
             except Exception as error:
                 self._drop(link, error)
             if outbox.messages and not link.is_closed:
-                self._talking[link] = outbox
-        if self._talking:
+                self._with_backlog[link] = outbox
+        if self._with_backlog:
             self._bound_waiting()
 
     def _bound_waiting(self) -> None:
-        """What waits for all clients together has a bound, too: who has most of it goes (see ``net.memory_budget``)."""
-        talking = self._talking
-        waiting_bytes = sum([outbox.waiting_bytes for outbox in talking.values()])
-        while waiting_bytes > self._clients_bytes_max and len(talking) > 1:
-            link, outbox = max(talking.items(), key=lambda pair: pair[1].waiting_bytes)
+        """Close the connections with the largest backlogs until the total is within ``clients_bytes_max``."""
+        with_backlog = self._with_backlog
+        waiting_bytes = sum([outbox.waiting_bytes for outbox in with_backlog.values()])
+        while waiting_bytes > self._clients_bytes_max and len(with_backlog) > 1:
+            link, outbox = max(with_backlog.items(), key=lambda pair: pair[1].waiting_bytes)
             waiting_bytes -= outbox.waiting_bytes
-            del talking[link]
+            del with_backlog[link]
             link.close()
 
     # --- submissions ---
 
     def may_submit(self, link: ClientLink, key: bytes) -> bool:
-        """Whether a link may speak for one session more; each that is answered there is remembered."""
+        """Return whether the connection already has this session or is below its session limit."""
         return self._routes.get(key) is link or len(self._keys.get(link, ())) < SESSIONS_A_LINK_MAX
 
     def on_submit(self, link: ClientLink, message: Submit, submission: Submission, refusal: Refusal | None) -> None:
-        """A submission was handed to the proposer, which took it (None) or refused it."""
+        """Record the reply route of a submission that the core accepted, or send the refusal to the client."""
         if refusal is None:
             routed, keys = self._routes.get(submission.key), self._keys.get(link)
             if keys is not None and (routed is None or routed.number <= link.number):
@@ -219,49 +225,51 @@ class Clients:
             if message.is_timed and submission.key in self._routes:
                 self.timed[submission.key] = first_sequence_of(submission), message.trace
         elif refusal is Refusal.NOT_LEADER:
-            self.say_not_leader(link)
+            self.redirect_to_leader(link)
         else:
-            self.say(
+            self.enqueue(
                 link, SubmissionRefused(message.session, first_sequence_of(submission), refusal.value, REASONS[refusal])
             )
 
     def is_awaited(self, key: bytes) -> bool:
-        """Whether somebody who is connected here waits for what is told under this key."""
+        """Return whether a connected client is waiting for the outcomes of this session key."""
         return key in self._routes
 
     def on_outcomes(self, outcomes: Iterable[Outcome], timing: SlotTiming | None = None) -> None:
-        """What applying a slot told whom; most of it concerns nobody who is connected here."""
+        """Send an applied slot's outcomes to the clients that are connected to this node, and skip the others."""
         routes, timed = self._routes, self.timed
         for key, message, weight_bytes in outcomes:
             link = routes.get(key)
             if link is not None:
                 if timing is not None and key in timed:
-                    self.say(link, timing)
-                self.say(link, message, weight_bytes)
+                    self.enqueue(link, timing)
+                self.enqueue(link, message, weight_bytes)
                 if type(message) is SessionGone and self._keys[link].get(key) == message.session:
                     del self._routes[key], self._keys[link][key]
                     timed.pop(key, None)
 
     # --- leadership ---
 
-    def say_not_leader(self, link: ClientLink) -> None:
-        """Once a turn, however many submissions it sent."""
-        self._told_not_leader[link] = None  # in the order in which they asked
+    def redirect_to_leader(self, link: ClientLink) -> None:
+        """Redirect a client to the leader, at most once per turn."""
+        self._redirected[link] = None  # a dict preserves request order
         outbox = self._outboxes.get(link)
         if outbox is not None and not any(type(message) is NotLeader for message in outbox.messages):
-            self.say(link, NotLeader(*self._position.leader_address()))
+            self.enqueue(link, NotLeader(*self._position.leader_address()))
 
-    def ask_to_repeat(self) -> None:
-        """Answers to what was sent here may never come: another node leads now, or what was asked was run elsewhere and
-        came with the state. Whoever sent something has to send it again, to the leader."""
+    def request_resend(self) -> None:
+        """Tell every client with a session to resend its pending commands to the leader.
+
+        This node may never reply to them, because it lost leadership or the commands arrived inside a snapshot.
+        """
         for link, keys in self._keys.items():
             if keys:
-                self.say_not_leader(link)
+                self.redirect_to_leader(link)
 
     def on_leader_changed(self) -> None:
-        """Tell those that were sent away where to go, now that it is known; the new leader itself names itself."""
+        """Send the new leader's address to previously redirected clients, even if this node is the leader."""
         node, address = self._position.leader_address()
         if node:
-            for link in self._told_not_leader:
-                self.say(link, NotLeader(node, address))
-            self._told_not_leader.clear()
+            for link in self._redirected:
+                self.enqueue(link, NotLeader(node, address))
+            self._redirected.clear()

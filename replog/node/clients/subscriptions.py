@@ -1,172 +1,165 @@
-"""Clients that read the log as it grows: each is sent a bounded piece of what it lacks, as far as it gave credit.
+"""Stream applied log entries to subscribed clients, in bounded batches with credit-based flow control.
 
-A node that is cut off from its peers still answers pings, and its log stands still while the cluster's goes on. So who
-has all that is here is told to look elsewhere, once nobody has led for long.
-
-Never: give a slot that is not applied here.
+A partitioned node still answers pings while its log stands still. So when no leader has been known for a while,
+subscribers that have caught up are told to try another node. Only slots that this node has applied are sent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, Protocol, TypeVar
 
 import attrs
 
 from replog.apply.metadata import Restored
 from replog.node.interface.authorization import Caller
-from replog.node.interface.client_link import ClientLink, NodePosition
+from replog.node.interface.client_link import Attempt, ClientLink, SendToClient
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
-from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NodeMessage, NotLeader, RequestRefused
+from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NotLeader, RequestRefused
 
 from .fair_queue import TURN_COST, FairQueue
-
-_T = TypeVar("_T")
+from .position import NodePosition
 
 FOLLOW_PIECE_SLOTS = 64
 FOLLOW_PIECE_BYTES = 512 * 1024
 FED_A_TURN_BYTES = 2**20
-"""What is read has still to be encoded and encrypted, for which the turn's clock comes too late."""
+"""The limit on log bytes read per turn. Encoding and encryption happen later, so the turn's clock cannot limit them."""
 LEADERLESS_S_MAX = 2.0
-"""An election is over by then: who waits longer for a leader may be the only one without."""
+"""Longer than an election takes. A node that has no leader for this long may be partitioned."""
 
 ReadLog = Callable[[Slot, Slot, int, int], list[AcceptedSlot]]
 
 
-class Speaker(Protocol):
-    """Whoever speaks to clients; see ``clients``."""
-
-    def say(self, link: ClientLink, message: NodeMessage, weight_bytes: int = 0) -> None: ...
-
-    def attempt(self, link: ClientLink, serve: Callable[..., _T], *arguments: Any) -> _T | None: ...
-
-
 @attrs.define(eq=False)
 class _Subscription:
-    """A client that reads the log as it grows."""
+    """The position and credit of one client that follows the log."""
 
     tenant: Hashable
     next_slot: Slot
     credit: int
     genesis: bytes = b""
-    """What it was told of how this log began: another one may have begun under the same name."""
+    """The genesis last sent to the client. It reveals a cluster that was recreated under the same name."""
     is_due: bool = False
     is_sent_away: bool = False
 
 
 class Subscriptions:
-    """All followers of one node's log."""
+    """The clients that follow this node's log.
 
-    def __init__(self, position: NodePosition, speaker: Speaker) -> None:
+    Args:
+        send: Queues a message for a client.
+        attempt: Calls a function for one client, and closes that client's connection if it raises.
+    """
+
+    def __init__(self, position: NodePosition, *, send: SendToClient, attempt: Attempt) -> None:
         self._position = position
-        self._speaker = speaker
-        self._following: dict[ClientLink, _Subscription] = {}
+        self._send = send
+        self._attempt = attempt
+        self._subscriptions: dict[ClientLink, _Subscription] = {}
         self._behind: dict[ClientLink, _Subscription] = {}
-        """Those that may lack something: everybody when more has been applied, and whoever gives credit."""
-        self._looked_through = Slot(0)
+        """The subscribers that may be behind: all of them after a slot is applied, and any that has granted credit."""
+        self._checked_through = Slot(0)
         self._due: FairQueue[ClientLink] = FairQueue()
-        """Those that can be sent something, once each."""
+        """The subscribers that are ready to receive entries, each listed once."""
         self._leaderless_since_s: float | None = None
-        """When a leader was last known, since somebody follows."""
+        """The last time that a leader was known while there were subscribers."""
         self.are_any = False
 
     def forget(self, link: ClientLink) -> None:
-        self._following.pop(link, None)
+        self._subscriptions.pop(link, None)
         self._behind.pop(link, None)
-        if not self._following:
+        if not self._subscriptions:
             self.are_any, self._leaderless_since_s = False, None
 
     def follow(self, caller: Caller, message: Follow, credit_max: int) -> None:
-        """Begin to follow, or raise the credit of one who does."""
-        following = self._following.get(caller.link)
-        if following is None:
+        """Start a subscription, or add credit to an existing one."""
+        subscription = self._subscriptions.get(caller.link)
+        if subscription is None:
             first, credit = Slot(max(1, message.from_slot)), min(message.credit, credit_max)
-            following = self._following[caller.link] = _Subscription(caller.tenant, first, credit)
+            subscription = self._subscriptions[caller.link] = _Subscription(caller.tenant, first, credit)
             self.are_any = True
         else:
-            following.credit = min(following.credit + message.credit, credit_max)
-        self._behind[caller.link] = following
+            subscription.credit = min(subscription.credit + message.credit, credit_max)
+        self._behind[caller.link] = subscription
 
     def feed(self, read_log: ReadLog, is_over: Callable[[], bool]) -> bool:
-        """Send followers a bounded piece each of what they lack, by name in turn and until it ``is_over``.
+        """Send each subscriber one batch of entries, round-robin by client identity, until ``is_over`` returns true.
 
-        Returns whether somebody could take more at once.
+        Returns whether more can be sent immediately.
         """
         due = self._due
-        if self._looked_through != self._position.applied_through:
-            self._looked_through, self._behind = self._position.applied_through, dict(self._following)
+        if self._checked_through != self._position.applied_through:
+            self._checked_through, self._behind = self._position.applied_through, dict(self._subscriptions)
         if not (self._behind or due.count):
             return False
-        for link, following in list(self._behind.items()):
-            if following.genesis != self._position.genesis:
-                following.genesis = self._position.genesis
-                self._speaker.say(link, Entries([], genesis=following.genesis))
-            if following.next_slot > self._last(following):
+        for link, subscription in list(self._behind.items()):
+            if subscription.genesis != self._position.genesis:
+                subscription.genesis = self._position.genesis
+                self._send(link, Entries([], genesis=subscription.genesis), 0)
+            if subscription.next_slot > self._last(subscription):
                 del self._behind[link]
-            elif not (following.is_due or link.unsent_bytes):
-                following.is_due = True
-                due.put(following.tenant, link, TURN_COST)
+            elif not (subscription.is_due or link.unsent_bytes):
+                subscription.is_due = True
+                due.put(subscription.tenant, link, TURN_COST)
         is_more, fed_bytes = False, 0
         while due.count and fed_bytes < FED_A_TURN_BYTES:
             link = due.take()
-            if (fed := self._following.get(link)) is None:
-                continue  # it has gone
+            if (fed := self._subscriptions.get(link)) is None:
+                continue  # the client has disconnected
             fed.is_due = False
-            if piece_bytes := self._speaker.attempt(link, self._feed, link, fed, read_log):
-                fed_bytes += piece_bytes
-                is_more = is_more or self._lacks(link, fed)
+            if batch_bytes := self._attempt(link, self._feed, link, fed, read_log):
+                fed_bytes += batch_bytes
+                is_more = is_more or self._is_behind(link, fed)
             if is_over():
                 break
         return is_more or due.count > 0
 
     def send_away(self, now_s: float) -> None:
-        """Tell those who lack nothing that is here, where nobody has led for long."""
+        """Tell caught-up subscribers to try another node if no leader has been known for ``LEADERLESS_S_MAX``."""
         if self._leaderless_since_s is None or self._position.leader_address()[0]:
             self._leaderless_since_s = now_s
         if now_s < self._leaderless_since_s + LEADERLESS_S_MAX:
             return
-        for link, following in self._following.items():
-            if not following.is_sent_away and following.next_slot > self._position.applied_through:
-                following.is_sent_away = True
-                self._speaker.say(link, NotLeader(*self._position.leader_address()))
+        for link, subscription in self._subscriptions.items():
+            if not subscription.is_sent_away and subscription.next_slot > self._position.applied_through:
+                subscription.is_sent_away = True
+                self._send(link, NotLeader(*self._position.leader_address()), 0)
 
-    def _last(self, following: _Subscription) -> Slot:
-        """What it may be sent at the moment ends here."""
-        return Slot(min(self._position.applied_through, following.next_slot + following.credit - 1))
+    def _last(self, subscription: _Subscription) -> Slot:
+        """Return the last slot that is applied and within the subscriber's credit."""
+        return Slot(min(self._position.applied_through, subscription.next_slot + subscription.credit - 1))
 
-    def _lacks(self, link: ClientLink, following: _Subscription) -> bool:
-        return following.next_slot <= self._last(following) and not link.unsent_bytes
+    def _is_behind(self, link: ClientLink, subscription: _Subscription) -> bool:
+        return subscription.next_slot <= self._last(subscription) and not link.unsent_bytes
 
-    def _feed(self, link: ClientLink, following: _Subscription, read_log: ReadLog) -> int:
-        """Returns how many bytes of the log were sent."""
-        last = self._last(following)
-        if following.next_slot > last or link.unsent_bytes:
+    def _feed(self, link: ClientLink, subscription: _Subscription, read_log: ReadLog) -> int:
+        """Send one batch of entries to a subscriber, and return its size in bytes."""
+        last = self._last(subscription)
+        if subscription.next_slot > last or link.unsent_bytes:
             return 0
-        gone_through = self._position.gone_through(following.next_slot)
-        if following.next_slot <= gone_through:
-            why = _replaced(following.next_slot, self._position.restored)
-            self._speaker.say(link, RequestRefused(0, REPLACED, why) if why else Entries([], gone_through))
-            following.credit = 0
+        gone_through = self._position.gone_through(subscription.next_slot)
+        if subscription.next_slot <= gone_through:
+            why = _replaced(subscription.next_slot, self._position.restored)
+            self._send(link, RequestRefused(0, REPLACED, why) if why else Entries([], gone_through), 0)
+            subscription.credit = 0
             return 0
-        records = read_log(following.next_slot, last, FOLLOW_PIECE_SLOTS, FOLLOW_PIECE_BYTES)
+        records = read_log(subscription.next_slot, last, FOLLOW_PIECE_SLOTS, FOLLOW_PIECE_BYTES)
         if not records:
             return 0
         entries = [LogEntry(record.slot, record.value) for record in records]
-        piece_bytes = sum(len(entry.value) for entry in entries)
-        self._speaker.say(link, Entries(entries), piece_bytes)
-        following.credit -= len(records)
-        following.next_slot = Slot(records[-1].slot + 1)
-        return piece_bytes
+        batch_bytes = sum(len(entry.value) for entry in entries)
+        self._send(link, Entries(entries), batch_bytes)
+        subscription.credit -= len(records)
+        subscription.next_slot = Slot(records[-1].slot + 1)
+        return batch_bytes
 
 
 def _replaced(slot: Slot, restored: Restored | None) -> str:
-    """Empty, or why the state does not have what came before ``slot``: that was done in the life before this one, after
-    the state was saved."""
+    """Return an error text if ``slot`` follows history that a restore from backup discarded, or an empty string."""
     if restored is None or not restored.slot + 1 < slot <= restored.position:
         return ""
     return (
-        f"slot {slot:,} isn't here: this cluster was restored from what another one had at slot {restored.slot:,}, and "
-        f"goes on above slot {restored.position:,}. What the other one did later is gone, so whatever was made of its "
-        "log has to be made anew"
+        f"slot {slot:,} is not available: this cluster was restored from a backup taken at slot {restored.slot:,} and "
+        f"continues after slot {restored.position:,}. The old cluster's later entries are lost, so rebuild any data "
+        "derived from its log"
     )

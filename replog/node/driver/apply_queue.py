@@ -1,19 +1,7 @@
-"""Released slots on their way to the Applier: in order, a bounded number in memory, as far as a turn's time goes.
+"""Feed chosen slots to the ``Applier``, within a memory bound and the turn's time budget.
 
-Rule protected: slots are applied in order, once (P7).
-
-Never: apply what is not released; apply over a damaged slot; begin a slot while a received state is swapped in.
-
-Lets chosen slots gather for a moment where nobody waits for the state, so that several are applied in a row.
-
-A follower hears that a slot is chosen together with the next one. Applied at once, each slot finds the processor's
-caches cold, just when the leader needs a processor to answer. So a voter that follows a leader and has no client
-applies once in ``gather_s``; a slot that comes after a pause is applied at once. What has gathered is applied in short
-turns, since the next vote must not wait for all of it. A learner is there to be read, and lets nothing gather.
-
-A reader that comes ends it; its first stale read may be answered between two of those turns.
-
-Never: let anything gather at a leader, a candidate, or beside a client; change what is applied.
+Slots are applied in order, exactly once (P7), and only after the core has released them. Applying stops at a corrupt
+slot, and no slot starts while a snapshot is being installed.
 """
 
 from __future__ import annotations
@@ -34,18 +22,25 @@ from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 
 GATHERED_BYTES_MAX: Final = 128 * 1024
-"""So much takes longer to apply than to begin with."""
+"""With this many bytes waiting, applying them costs more than the per-batch overhead, so the delay ends."""
 SHORT_TURN_S: Final = 0.002
-"""In the place of ``turn_s_max`` until what has gathered is applied."""
+"""Replaces ``turn_s_max`` until the delayed slots have been applied."""
 
 
 class ApplyDelay:
-    """See the top of the module.
+    """Delays applying on a follower without clients, so that several slots are applied in one batch.
 
-    Parameters
-    ----------
-    clients: whoever is connected, as that changes.
-    gather_s: seconds; 0: nothing gathers. Half a heartbeat at most, so that no round finds applying stalled.
+    A follower learns that a slot is chosen together with the next Accept. Applying each slot immediately would run on
+    cold CPU caches just when the leader needs a CPU to reply. So a voting follower without clients applies once every
+    ``gather_s``, in short turns that do not hold up its next vote. A slot that arrives after a pause is applied
+    immediately. Leaders, candidates and learners never delay.
+
+    A connecting client ends the delay. Its first stale read may be answered between two of the short turns.
+
+    Args:
+        clients: A live view of the connected clients.
+        gather_s: The delay in seconds; 0 disables it. It is capped at half a heartbeat interval, so that applying never
+            appears stalled.
     """
 
     def __init__(self, replica: Replica, clients: Collection[object], gather_s: float) -> None:
@@ -54,15 +49,15 @@ class ApplyDelay:
         self._gather_s = min(gather_s, replica.options.heartbeat_interval_s / 2)
         self._until_s = -math.inf
         self.through = BEFORE_LOG
-        """The last slot that was left to wait."""
+        """The last slot that was delayed."""
 
     @property
     def deadline_s(self) -> float:
-        """When what waits needs a turn of its own; one that comes anyway is worth waiting for a little."""
+        """The time at which delayed slots need their own turn. It has slack: another turn usually comes first."""
         return self._until_s + self._gather_s / 2
 
     def goes_on(self, waiting_bytes: int, now_s: float) -> bool:
-        """Whether what is chosen may wait; if not, it is applied now, and the next ones gather."""
+        """Return whether chosen slots may keep waiting. If not, start the next delay interval."""
         replica = self._replica
         is_early = now_s < self._until_s and waiting_bytes < GATHERED_BYTES_MAX
         if is_early and not self._clients and replica.standing.is_voting and replica.leader not in (None, replica.node):
@@ -72,12 +67,12 @@ class ApplyDelay:
         return False
 
     def end(self) -> None:
-        """For good: the node stops, or the program that it lives in reads its state, and will again."""
+        """Disable the delay permanently, because the node is stopping or the embedding program reads the state."""
         self._gather_s, self._until_s = 0.0, -math.inf
 
 
 RELEASED_SLOTS_MAX = 1024
-"""Released slots kept in memory until they are applied; the others are read from the log when their turn comes."""
+"""The maximum number of chosen slots buffered in memory. Further slots are read back from the log to be applied."""
 RELEASED_BYTES_MAX = 16 * 2**20
 
 COUNTED = (
@@ -88,22 +83,23 @@ COUNTED = (
     "slots_malformed",
     "submissions_malformed",
 )
-"""What an Applier counts, from 0 for each state that it is made over."""
+"""The names of the ``Applier`` counters. They restart at 0 when a snapshot is installed."""
 
 ReadLog = Callable[[Slot, Slot, int], list[AcceptedSlot]]
 
 
 class ApplyQueue:
-    """What is released and not applied yet, and the Applier it goes to.
+    """Buffers the slots that are chosen but not yet applied, and passes them to the ``Applier``.
 
-    Parameters
-    ----------
-    make_applier: an Applier over the state as it stands.
-    clients: who may wait for the state.
+    Args:
+        applier: The applier of the current state.
+        make_applier: Creates a new applier after a snapshot is installed.
+        clients: The connected clients, which may be waiting for the state.
     """
 
     def __init__(
         self,
+        applier: Applier,
         make_applier: Callable[[], Applier],
         replica: Replica,
         options: NodeOptions,
@@ -114,30 +110,30 @@ class ApplyQueue:
         self._standing = replica.standing
         self._options = options
         self._are_reads_ready = clients.reads.are_ready
-        self._gathering = ApplyDelay(replica, clients.links, options.gather_s)
+        self._delay = ApplyDelay(replica, clients.links, options.gather_s)
         self._now_s = 0.0
         self.deadline_s = math.inf
-        """When the slots that gather are due; infinite: none does."""
-        self.applier = make_applier()
+        """The time at which delayed slots are due; infinity if there are none."""
+        self.applier = applier
         self._counted_before: Counter[str] = Counter()
-        """By the Appliers before this one."""
+        """The counter totals of the previous appliers."""
         self._released: deque[AcceptedSlot] = deque()
         self._released_bytes = 0
         self._is_stopped = False
         self.is_awaited = False
-        """This program reads the state as soon as the slot under way is done: no other is begun before it has."""
+        """Whether the embedding program is waiting to read the state. If so, no new slot starts until it has read."""
         self.is_first = False
-        """This turn begins with applying, before it takes anything in."""
+        """Whether this turn applies slots before it handles events."""
         self._is_late = self._has_begun = False
-        """Whether there is more to apply; whether anything was looked at in this turn."""
-        self._has_told_settings = False
-        """Since this node leads."""
+        """Whether a backlog remains, and whether ``apply`` has already run in this turn."""
+        self._has_proposed_settings = False
+        """Whether this node has proposed its session settings since it became leader."""
 
     def sizes(self) -> list[Size]:
         return [Size("released slots", len(self._released), RELEASED_SLOTS_MAX + self._options.apply_slots_max)]
 
-    def begin_anew(self) -> None:
-        """Over a state that came from a peer. One of a release before does not say how the cluster began."""
+    def on_snapshot_installed(self) -> None:
+        """Create an applier on an installed snapshot. Keep the genesis, which snapshots of older releases lack."""
         self._counted_before = self.counts()
         genesis = self.applier.genesis
         self.applier = self._make_applier()
@@ -146,11 +142,11 @@ class ApplyQueue:
         self._released_bytes = 0
 
     def counts(self) -> Counter[str]:
-        """What was ``COUNTED`` since the node started; where a record is replayed, nothing is."""
+        """Return the ``COUNTED`` totals since the node started. They are all zero when a recording is replayed."""
         return self._counted_before + Counter({name: getattr(self.applier, name, 0) for name in COUNTED})
 
     def keep(self, released: list[AcceptedSlot]) -> None:
-        """Applying may wait for a long time; the log has what there is no room for here."""
+        """Buffer newly chosen slots. Slots that exceed the memory bound are read from the log later."""
         for record in released:
             if len(self._released) >= RELEASED_SLOTS_MAX or self._released_bytes >= RELEASED_BYTES_MAX:
                 return
@@ -158,30 +154,30 @@ class ApplyQueue:
             self._released_bytes += len(record.value)
 
     def begin_turn(self, turn: int, now_s: float) -> float:
-        """What comes in may take all the time of every turn; so every other one begins with what is left to apply.
+        """Start a turn, and return its time budget in seconds.
 
-        Returns how long this one may take, in seconds.
+        Incoming events could use up every turn, so every second turn applies the backlog first.
         """
         self.is_awaited = self.is_awaited and self.applier.is_inside_slot
         self.is_first = self._is_late and turn % 2 == 1
         self._has_begun = False
         self._now_s, self.deadline_s = now_s, math.inf
-        if self._standing.applied_through < self._gathering.through:
+        if self._standing.applied_through < self._delay.through:
             return min(SHORT_TURN_S, self._options.turn_s_max)
         return self._options.turn_s_max
 
     def on_awaited(self) -> None:
-        """This program is about to read the state."""
+        """Note that the embedding program is about to read the state."""
         self.is_awaited = self.applier.is_inside_slot
-        self._gathering.end()
+        self._delay.end()
 
     def stop(self) -> None:
-        """The node is about to stop: what has gathered is applied, and nothing behind it."""
+        """Prepare for shutdown: apply the delayed slots, but no later ones."""
         self._is_stopped = True
-        self._gathering.end()
+        self._delay.end()
 
     def tell(self) -> None:
-        """The core hears how far the state machine is."""
+        """Report the state machine's progress to the Paxos core."""
         applier = self.applier
         self._replica.on_applied(applier.applied_through, *applier.checkpoint(), applier.log_time_ms)
 
@@ -192,9 +188,11 @@ class ApplyQueue:
         on_outcomes: Callable[[list[Outcome]], None],
         is_over: Callable[[], bool],
     ) -> bool:
-        """Apply what is released, in each turn something in any case; what an earlier life left is read from the log.
-        Whether more could be applied at once: what was left once in a turn waits for the next, since it may have been
-        left for somebody who reads the state before that."""
+        """Apply chosen slots, making some progress in every turn. Return whether more can be applied immediately.
+
+        Slots left over from before a restart are read from the log. A backlog left earlier in this turn waits for the
+        next turn, because a reader may need the state in between.
+        """
         if self._has_begun and (self._is_late or is_over()):
             return True
         was_late, self._has_begun, self._is_late = self._is_late, True, False
@@ -202,24 +200,26 @@ class ApplyQueue:
             self.is_awaited or jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
         ):
             return False
-        if not was_late and self._gathering.goes_on(self._released_bytes, self._now_s):
-            self.deadline_s = self._gathering.deadline_s
+        if not was_late and self._delay.goes_on(self._released_bytes, self._now_s):
+            self.deadline_s = self._delay.deadline_s
             return False
         is_more = self._apply(jobs, read_log, on_outcomes, is_over)
         self.tell()
-        self._is_late = self._tell_settings() or is_more
+        self._is_late = self._propose_settings() or is_more
         return self._is_late
 
-    def _tell_settings(self) -> bool:
-        """A leader that has applied all that was chosen before it tells the log the settings that decide what is run,
-        where others are in force; whether it has just done so."""
+    def _propose_settings(self) -> bool:
+        """Propose this leader's session settings if they differ from those in force. Return whether it did so.
+
+        The leader first applies everything that was chosen before its election.
+        """
         replica, established_at = self._replica, self._replica.established_at
         if established_at is None:
-            self._has_told_settings = False
-        elif not self._has_told_settings and self.applier.applied_through >= established_at:
-            told = self.applier.settings_to_tell()
-            self._has_told_settings = not told or replica.submit(told) is None
-            return bool(told) and self._has_told_settings
+            self._has_proposed_settings = False
+        elif not self._has_proposed_settings and self.applier.applied_through >= established_at:
+            settings = self.applier.settings_to_tell()
+            self._has_proposed_settings = not settings or replica.submit(settings) is None
+            return bool(settings) and self._has_proposed_settings
         return False
 
     def _apply(
@@ -229,19 +229,19 @@ class ApplyQueue:
         on_outcomes: Callable[[list[Outcome]], None],
         is_over: Callable[[], bool],
     ) -> bool:
-        applier, goal = self.applier, self._gathering.through if self._is_stopped else self._standing.chosen_through
+        applier, goal = self.applier, self._delay.through if self._is_stopped else self._standing.chosen_through
         if applier.is_inside_slot:
             if not self._finish(on_outcomes, is_over):
                 return True
-            jobs.set_aside()  # a busy node's turns may all end inside a slot, where no flush can begin
+            jobs.set_aside()  # on a busy node every turn may end mid-slot, where no flush can start
             if self.is_awaited or self._are_reads_ready():
-                return True  # nor can a read be answered there
+                return True  # reads cannot be answered mid-slot either
         if applier.applied_through >= goal or jobs.is_installing:
             return False
         if self._standing.is_witness and not applier.is_bare:
             applier.strip()
         if applier.applied_through + 1 in self._standing.damaged:
-            return False  # until it is repaired, or a state that goes over it is installed
+            return False  # wait for a repair, or for a snapshot that covers the slot
         last = min(goal, applier.applied_through + self._options.apply_slots_max)
         while applier.applied_through < last and not jobs.is_behind():
             record = self._next(Slot(applier.applied_through + 1), read_log)
@@ -255,7 +255,7 @@ class ApplyQueue:
         return applier.applied_through < goal and not jobs.is_behind()
 
     def _finish(self, on_outcomes: Callable[[list[Outcome]], None], is_over: Callable[[], bool]) -> bool:
-        """Whether the slot under way is done."""
+        """Continue applying the current slot, and return whether it is complete."""
         outcomes = self.applier.run(is_over)
         if outcomes is None:
             return False

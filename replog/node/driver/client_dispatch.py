@@ -1,9 +1,8 @@
-"""Takes what clients ask to whoever does it: submissions and reads to the core, the rest to ``clients``.
+"""Dispatch client requests: submissions and reads go to the Paxos core, and the rest to ``Clients``.
 
-Whoever lacks the role for something is told so (``access``), and so is who asks for more than his rate (``shares``). A
-frame may hold more than a turn has time for; what is left of it waits until other clients have been served.
-
-Never: let what goes wrong for one client reach another.
+A request is rejected if the client lacks the required role (``authorization``) or exceeds its rate limit (``quotas``).
+If a frame holds more requests than a turn has time for, the rest waits until the other clients have been served. An
+error that concerns one client must not affect another.
 """
 
 from __future__ import annotations
@@ -58,35 +57,34 @@ from replog.wire.client_messages import (
 from .peer_handler import PeerHandler
 
 HAND_OVER_INTERVAL_S = 1.0
-"""At somebody's word a node hands over so often at most: each time costs all clients an election's moment."""
-_LOOKS_AT_THE_CLOCK_EVERY = 4
-"""Messages; each costs some microseconds."""
-_TOO_FAST = "{} asks for more than tenant_commands_per_s_max or tenant_bytes_per_s_max of [node] lets it; send less"
+"""The minimum time between requested leadership transfers. Each transfer briefly stalls all clients."""
+_CLOCK_CHECK_MESSAGES = 4
+"""The number of messages handled between clock checks. Each message takes a few microseconds."""
+_RATE_LIMITED = "{} exceeds the rate limit ([node] tenant_commands_per_s_max or tenant_bytes_per_s_max); send less"
 
 
 class ClientDispatcher:
-    """All clients' messages.
+    """Queues the messages of all clients and handles them in fair order.
 
-    Parameters
-    ----------
-    status: what the node says of itself, as JSON; of the part that is asked for.
-    kept: what is kept for each client.
+    Args:
+        status: Returns the requested part of the node's status report, as JSON.
+        quota: Tracks the memory that each client's queued requests use.
     """
 
     def __init__(
         self,
         replica: Replica,
-        following: PeerHandler,
+        peer_handler: PeerHandler,
         clients: Clients,
         client_port: ClientPort,
         jobs: StateJobs,
         options: NodeOptions,
         status: Callable[[str], bytes],
         log: EventLog,
-        kept: MemoryQuota,
+        quota: MemoryQuota,
     ) -> None:
         self._replica = replica
-        self._following = following
+        self._peer_handler = peer_handler
         self._clients = clients
         self._client_port = client_port
         self._jobs = jobs
@@ -94,29 +92,31 @@ class ClientDispatcher:
         self._status = status
         self._status_asked: list[tuple[ClientLink, StatusRequest]] = []
         self._log = log
-        self._kept = kept
+        self._quota = quota
         self._audit = Audit(log)
         self._rates = Rates(options.tenant_commands_per_s_max, options.tenant_bytes_per_s_max)
-        self._intake = SubmissionQueue(replica, kept, self._give)
+        self._submission_queue = SubmissionQueue(replica, quota, self._submit_to_core)
         self._handed_over_s = -math.inf
-        self._inbox = ClientInbox(kept)
+        self._inbox = ClientInbox(quota)
         self._callers: dict[int, Caller] = {}
         self.submissions = 0
         self.refusals: Counter[str] = Counter()
-        """Submissions that were not taken, by the code of the reason."""
+        """The number of rejected submissions, by reason code."""
         self.reads = self.reads_stale = 0
-        """Linearizable ones that were taken, and those by this node's own state."""
+        """The numbers of accepted linearizable reads and of stale reads."""
 
     def sizes(self) -> list[Size]:
         return [Size("reads under way", self._clients.reads.under_way, self._replica.options.reads_waiting_max)]
 
-    # --- whose turn it is to be read ---
+    # --- backpressure ---
 
     def held_up_s(self, client: int, now_s: float) -> float:
-        """For how long not to read a client, who has more here than his share or comes faster than he may; infinite:
-        until a turn has made room."""
+        """Return how long to stop reading from a client that is over its quota or rate limit (backpressure).
+
+        Infinity means until a turn has freed capacity.
+        """
         tenant = self._inbox.tenants.get(client, client)
-        if self._kept.is_too_much(tenant):
+        if self._quota.is_over_quota(tenant):
             return math.inf
         if self._replica.submissions_waiting > self._replica.options.queue_submissions_max // 2:
             return math.inf
@@ -125,15 +125,15 @@ class ClientDispatcher:
     # --- events ---
 
     def is_awaited(self) -> bool:
-        """Whether something of a client waits that can be done."""
-        return self._inbox.waiting.count > 0 or self._intake.is_due()
+        """Return whether any queued client request can be handled now."""
+        return self._inbox.waiting.count > 0 or self._submission_queue.is_due()
 
     def put(self, event: ClientEvent) -> None:
-        """A client did something; ``serve`` looks at it."""
+        """Queue a client event for ``serve``."""
         self._inbox.put(event)
 
     def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
-        """Look at what waits until the turn ``is_over``, and at something in any case."""
+        """Handle queued client events until ``is_over`` returns true. At least one event is handled."""
         inbox, self._audit.now_s = self._inbox, now_s
         while inbox.waiting.count:
             match inbox.take():
@@ -147,9 +147,9 @@ class ClientDispatcher:
                     self._on_closed(client)
             if inbox.waiting.count and is_over():
                 break
-        self._intake.go_on(now_s)
-        if self._clients.followers.are_any:
-            self._clients.followers.send_away(now_s)
+        self._submission_queue.go_on(now_s)
+        if self._clients.subscriptions.are_any:
+            self._clients.subscriptions.send_away(now_s)
 
     def _on_opened(self, event: ClientOpened) -> None:
         link = self._client_port.find(event.client)
@@ -163,7 +163,7 @@ class ClientDispatcher:
             self._clients.close(caller.link)
 
     def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
-        """Returns what the turn had no time for; nothing, where nobody hears what comes of the rest."""
+        """Handle a client's messages, and return those that did not fit in this turn (none if the client has left)."""
         caller = self._callers.get(event.client)
         if caller is None:
             return []
@@ -173,10 +173,10 @@ class ClientDispatcher:
                 self._submit(caller, message, now_s)
             else:
                 self._answer(caller, message, now_s)
-            if position % _LOOKS_AT_THE_CLOCK_EVERY:
+            if position % _CLOCK_CHECK_MESSAGES:
                 continue
             if caller.link.is_closed:
-                self._on_closed(event.client)  # so that what else it has sent is dropped, too
+                self._on_closed(event.client)  # also drops the client's other queued messages
                 return []
             if is_over() and position < len(messages):
                 return messages[position:]
@@ -188,9 +188,9 @@ class ClientDispatcher:
             case Query():
                 self._query(caller, message, now_s)
             case Ping():
-                clients.say(link, Pong(message.nonce))
+                clients.enqueue(link, Pong(message.nonce))
             case Follow():
-                clients.attempt(link, clients.followers.follow, caller, message, self._options.follow_credit_max)
+                clients.attempt(link, clients.subscriptions.follow, caller, message, self._options.follow_credit_max)
             case StatusRequest():
                 self._status_asked.append((link, message))
             case TransferRequest():
@@ -198,51 +198,54 @@ class ClientDispatcher:
             case ChangeMembersRequest():
                 self._change_members(caller, message)
             case FetchState() if not self._jobs.has_state:
-                clients.say(link, refusal_of(message, NO_STATE, REASON))
+                clients.enqueue(link, refusal_of(message, NO_STATE, REASON))
             case FetchState():
                 self._audit.on_state_read(caller)
                 self._jobs.send(SendPiece(link, message.snapshot, message.position))
             case NoteSafe():
                 self._jobs.note_safe(Safe(message.backup_time_ms, Slot(message.archived_through)))
-                clients.say(link, Pong(message.request))
+                clients.enqueue(link, Pong(message.request))
 
-    def let_go_of_idle(self, now_s: float) -> None:
-        """A client that says nothing for long may be gone without a word; it connects again when it has something."""
+    def close_idle_clients(self, now_s: float) -> None:
+        """Disconnect idle clients, which may have vanished without closing. A live client reconnects when needed."""
         for link in self._clients.idle_links(now_s - self._options.idle_timeout_s, now_s):
             self._log.info("client_idle", other=link.peer_address)
             link.close()
 
-    # --- what is not done ---
+    # --- rejections ---
 
     def _permitted(self, caller: Caller, messages: list[ClientMessage]) -> list[ClientMessage]:
-        """Those that the caller has the role for; to the others he hears a refusal."""
+        """Return the messages that the caller's roles permit, and send a refusal for each of the others."""
         permitted: list[ClientMessage] = []
         for message in messages:
-            if caller.may(message) or self._is_end(caller, message):
+            if caller.may(message) or self._closes_known_session(caller, message):
                 permitted.append(message)
             else:
                 self._refuse(caller, message, NOT_ALLOWED, lacking(caller, message))
         return permitted
 
-    def _is_end(self, caller: Caller, message: ClientMessage) -> bool:
-        """Whether it ends a session of which this node knows what became. That takes its secret and no role: who lost
-        his role would never learn what became of his last command."""
+    def _closes_known_session(self, caller: Caller, message: ClientMessage) -> bool:
+        """Return whether the message closes a session whose status this node knows.
+
+        Closing needs the session's secret but no role. Otherwise a client that lost its role could never learn the
+        outcome of its last command.
+        """
         submission = admit(message, caller.name) if isinstance(message, Submit) else None
         return isinstance(submission, CloseSession) and self._jobs.is_open(submission) is not None
 
     def _refuse(self, caller: Caller, message: ClientMessage, code: str, reason: str) -> None:
         self.refusals[code] += type(message) is Submit
         self._audit.on_refused(caller, type(message).__name__, reason)
-        self._clients.say(caller.link, refusal_of(message, code, reason))
+        self._clients.enqueue(caller.link, refusal_of(message, code, reason))
 
-    def _is_too_fast(self, caller: Caller, message: Submit | Query, count: int, now_s: float) -> bool:
-        """Whether the caller is above his rate, which he then hears."""
+    def _is_rate_limited(self, caller: Caller, message: Submit | Query, count: int, now_s: float) -> bool:
+        """Return whether the request exceeds the caller's rate limit, and send a refusal if it does."""
         if not self._rates.are_limited:
             return False
         size = len(message.submission) if isinstance(message, Submit) else sum(map(len, message.requests))
         if self._rates.take(caller.tenant, count, size, now_s):
             return False
-        self._refuse(caller, message, Refusal.OVERLOADED.value, _TOO_FAST.format(caller.who))
+        self._refuse(caller, message, Refusal.OVERLOADED.value, _RATE_LIMITED.format(caller.who))
         return True
 
     # --- messages ---
@@ -253,18 +256,18 @@ class ClientDispatcher:
         if isinstance(submission, SubmissionRefused):
             self.refusals[submission.code] += 1
             self._audit.on_refused(caller, "Submit", submission.reason)
-            self._clients.say(caller.link, submission)
+            self._clients.enqueue(caller.link, submission)
             return
         if isinstance(submission, CloseSession) and self._jobs.is_open(submission) is False:
             self._clients.on_submit(caller.link, message, submission, None)
             self._clients.on_outcomes([(submission.key, SessionGone(submission.session), 0)])
-            return  # so nobody fills the log with ends of sessions that there never were
+            return  # keeps clients from filling the log by closing sessions that do not exist
         count = len(submission.payloads) if isinstance(submission, Commands) else 1
-        if not self._is_too_fast(caller, message, count, now_s):
-            self._intake.put(caller, message, submission, count)
+        if not self._is_rate_limited(caller, message, count, now_s):
+            self._submission_queue.put(caller, message, submission, count)
 
-    def _give(self, caller: Caller, message: Submit, submission: Submission) -> None:
-        """To the core."""
+    def _submit_to_core(self, caller: Caller, message: Submit, submission: Submission) -> None:
+        """Pass a submission to the Paxos core, and record where its reply goes."""
         link = caller.link
         if self._replica.is_leading and not self._clients.may_submit(link, submission.key):
             refusal: Refusal | None = Refusal.OVERLOADED
@@ -276,11 +279,11 @@ class ClientDispatcher:
 
     def _query(self, caller: Caller, message: Query, now_s: float) -> None:
         reads = self._clients.reads
-        if self._is_too_fast(caller, message, max(1, len(message.requests)), now_s):
+        if self._is_rate_limited(caller, message, max(1, len(message.requests)), now_s):
             return
         if message.is_stale and not self._jobs.has_state:
-            self._clients.say(caller.link, refusal_of(message, NO_STATE, REASON))
-            self._clients.say_not_leader(caller.link)
+            self._clients.enqueue(caller.link, refusal_of(message, NO_STATE, REASON))
+            self._clients.redirect_to_leader(caller.link)
             return
         if message.is_stale:
             self.reads_stale += len(message.requests)
@@ -295,11 +298,12 @@ class ClientDispatcher:
         else:
             reads.refuse(read_id, refusal)
 
-    def say_status(self) -> None:
-        """At the end of a turn: before, the core may know of members, or of a leader, that the rest has yet to follow.
+    def answer_status_requests(self) -> None:
+        """Answer the queued status requests.
 
-        Each report is made once, however many ask: it takes longer than anything else that is asked.
-        A membership change that this turn saw chosen is audited first, so no client sees an unaudited change here.
+        This runs at the end of a turn, because earlier the core may know of a membership or leader that the rest of the
+        node has not adopted yet. Reports are expensive, so each is built once for all requesters. A membership change
+        that was chosen in this turn is audited first, so that no client sees an unaudited change.
         """
         if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
             self._audit.on_change_chosen()
@@ -308,46 +312,48 @@ class ClientDispatcher:
         asked, self._status_asked = self._status_asked, []
         reports: dict[str, bytes] = {}
         for link, message in asked:
-            self._clients.attempt(link, self._say_report, link, message, reports)
+            self._clients.attempt(link, self._send_report, link, message, reports)
 
-    def _say_report(self, link: ClientLink, message: StatusRequest, reports: dict[str, bytes]) -> None:
+    def _send_report(self, link: ClientLink, message: StatusRequest, reports: dict[str, bytes]) -> None:
         part = message.part if message.part in STATUS_PARTS else ""
         if part not in reports:
             reports[part] = self._status(part)
-        self._clients.say(link, Status(message.request, reports[part]), len(reports[part]))
+        self._clients.enqueue(link, Status(message.request, reports[part]), len(reports[part]))
 
-    def _is_leaders(self, caller: Caller, message: TransferRequest | ChangeMembersRequest) -> bool:
-        """Whether this node leads; if not, the client hears that nothing was done, and who leads."""
+    def _require_leader(self, caller: Caller, message: TransferRequest | ChangeMembersRequest) -> bool:
+        """Return whether this node is the leader. If it is not, reject the request and redirect the client."""
         if not self._replica.is_leading:
-            self._clients.say(caller.link, refusal_of(message, Refusal.NOT_LEADER.value, REASONS[Refusal.NOT_LEADER]))
-            self._clients.say_not_leader(caller.link)
+            self._clients.enqueue(
+                caller.link, refusal_of(message, Refusal.NOT_LEADER.value, REASONS[Refusal.NOT_LEADER])
+            )
+            self._clients.redirect_to_leader(caller.link)
         return self._replica.is_leading
 
     def _transfer(self, caller: Caller, message: TransferRequest, now_s: float) -> None:
-        if not self._is_leaders(caller, message):
+        if not self._require_leader(caller, message):
             return
         target = NodeId(message.target) if message.target else None
         refusal = None if target == self._replica.node else self._hand_over(target, now_s)
         reason, may_pass = (refusal.reason, refusal.may_pass) if refusal else ("", False)
         self._audit.on_asked(caller, "transfer_leadership", reason, to=node_name(target) if target else "anybody")
-        self._clients.say(caller.link, TransferAnswer(message.request, refusal is None, reason, may_pass))
+        self._clients.enqueue(caller.link, TransferAnswer(message.request, refusal is None, reason, may_pass))
 
     def _change_members(self, caller: Caller, message: ChangeMembersRequest) -> None:
-        if not self._is_leaders(caller, message):
+        if not self._require_leader(caller, message):
             return
         version = self._replica.membership.version
         asked = ChangeMembers(message.voters, message.learners, message.if_version or None, message.described)
-        refusal = self._following.change(asked, is_dry_run=message.is_dry_run)
+        refusal = self._peer_handler.change(asked, is_dry_run=message.is_dry_run)
         if refusal is not None:
-            told = ChangeMembersAnswer(message.request, version, refusal.code.value, refusal.reason, refusal.may_pass)
+            answer = ChangeMembersAnswer(message.request, version, refusal.code.value, refusal.reason, refusal.may_pass)
         else:
-            told = ChangeMembersAnswer(message.request, version + (not message.is_dry_run))
+            answer = ChangeMembersAnswer(message.request, version + (not message.is_dry_run))
         if not message.is_dry_run:
             if refusal is None:
-                self._audit.on_change_proposed(caller, told.version)
+                self._audit.on_change_proposed(caller, answer.version)
             else:
-                self._audit.on_refused(caller, "change_members", told.reason)
-        self._clients.say(caller.link, told)
+                self._audit.on_refused(caller, "change_members", answer.reason)
+        self._clients.enqueue(caller.link, answer)
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:
         if now_s < self._handed_over_s + HAND_OVER_INTERVAL_S:

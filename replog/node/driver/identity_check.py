@@ -57,14 +57,14 @@ class IdentityCheck:
     def __init__(
         self,
         replica: Replica,
-        reach: AddressBook,
+        address_book: AddressBook,
         log_port: LogPort,
         log: EventLog,
         genesis: Callable[[], bytes],
         now_s: float,
     ) -> None:
         self._replica = replica
-        self._reach = reach
+        self._address_book = address_book
         self._log_port = log_port
         self._log = log
         self._genesis = genesis
@@ -74,7 +74,9 @@ class IdentityCheck:
         self._started_empty = is_founder and replica.promise == BALLOT_ZERO and bool(standing.incarnation)
         self.inquiries: dict[NodeId, Inquiry] = {}
         if self._started_empty and not standing.abstain_reason:
-            self.inquiries = {peer: Inquiry(way.addresses, now_s, blocks_vote=True) for peer, way in reach.ways.items()}
+            self.inquiries = {
+                peer: Inquiry(route.addresses, now_s, blocks_vote=True) for peer, route in address_book.routes.items()
+            }
             self._update_vote()
 
     @property
@@ -90,10 +92,10 @@ class IdentityCheck:
             return
         # A forged refusal must not interrupt a node that serves data.
         blocks_vote = event.is_about_incarnation and self._started_empty and not self._genesis()
-        has_room = len(self.inquiries.keys() - self._reach.ways.keys()) < GUESTS_MAX
-        if way := self._reach.ways.get(event.peer):
-            self.inquiries[event.peer] = Inquiry(way.addresses, now_s, blocks_vote)
-        elif event.address and self._started_empty and self._reach.version == 1 and has_room:
+        has_room = len(self.inquiries.keys() - self._address_book.routes.keys()) < GUESTS_MAX
+        if route := self._address_book.routes.get(event.peer):
+            self.inquiries[event.peer] = Inquiry(route.addresses, now_s, blocks_vote)
+        elif event.address and self._started_empty and self._address_book.version == 1 and has_room:
             # A reformatted founder does not know the members that joined later.
             self.inquiries[event.peer] = Inquiry((event.address,), now_s, blocks_vote, is_address_known=False)
         self._update_vote()
@@ -116,7 +118,7 @@ class IdentityCheck:
             return
         evidence = self._evidence(event)
         if evidence and self._is_about_this_history(event, now_s):
-            # An address that a stranger supplied proves nothing, so it must not cost a node with data its vote forever.
+            # An unauthenticated address proves nothing, so it must not permanently stop a node with data from voting.
             is_permanent = inquiry.is_address_known or event.is_authenticated or not self._genesis()
             self._abstain(f"{REFORMATTED}: {evidence}", is_permanent=is_permanent)
         elif event.responder == event.peer:

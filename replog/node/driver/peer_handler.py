@@ -1,18 +1,8 @@
-"""What a node does about its members beside the core: it tells a change where they are, and links follow what it says.
+"""Handle peer events, keep peer connections in step with the membership, and close dead connections.
 
-Never: decide who is a member.
-
-Links that are dead without having been closed: packets vanish, and nobody says so.
-
-The kernel tries for minutes before it gives such a link up, so it is judged here, by what comes over it: a peer asks
-and answers in every heartbeat round, and where the core has missed both for so many rounds and not one byte has come
-meanwhile, the link is closed. Bytes count, not heartbeats alone, since those wait behind a large message on a slow
-link; rounds of this node's own count, not seconds, so that whoever was held up or frozen closes nothing for it.
-
-Both ends judge for themselves: the one that dials dials again, and the other one lets go of what it had to say over a
-link that nobody reads. Closing a link that was not dead costs a new connection, and no promise rests on it.
-
-Never: work per message or turn; read a clock.
+``PeerHandler`` adds the members' addresses to a proposed membership change, and updates the set of connections when a
+change takes effect. It also checks each peer's handshake for evidence that this node's disk was rolled back (P9). The
+Paxos core alone decides who is a member.
 """
 
 from __future__ import annotations
@@ -36,13 +26,13 @@ from .peer_sender import PeerSender
 
 
 def why_impossible(asked: ChangeMembers) -> str:
-    """Empty, or why there can't be such members: what the core is asked, it could propose.
+    """Return why the requested membership is invalid, or an empty string. The core does not check these limits.
 
-    An address may take a millisecond, so this is looked at for those alone who may ask for a change.
+    Parsing an address may take a millisecond, so call this only for authorized callers.
     """
     nodes = {*asked.voters, *asked.learners, *(member.node for member in asked.described)}
     if not all(0 < node < NODE_MAX for node in nodes):
-        return "it names a node that there can't be"
+        return "the change contains a node id that is out of range"
     for member in asked.described:
         if len(member.address) > ADDRESS_CHARACTERS_MAX or len(member.incarnation) > INCARNATION_BYTES_MAX:
             return f"the address or the incarnation of {node_name(member.node)} is too long"
@@ -55,111 +45,126 @@ def why_impossible(asked: ChangeMembers) -> str:
 
 
 class SuspectedRollback(NamedTuple):
-    """What this node had when it last could say anything to a peer that remembers more, and when the peer said so last,
-    in monotonic seconds."""
+    """A peer's unverified claim that this node has lost data.
+
+    Attributes:
+        had: This node's watermark when it was last able to send anything to that peer.
+        at_s: The monotonic time of the peer's latest claim.
+    """
 
     had: Watermark
     at_s: float
 
 
 class PeerHandler:
-    """One node's members, as its driver sees them."""
+    """Passes peer events to the Paxos core, and maintains the members' addresses."""
 
-    def __init__(self, replica: Replica, seeds: Mapping[NodeId, str], peers: PeerPort, sending: PeerSender) -> None:
+    def __init__(self, replica: Replica, seeds: Mapping[NodeId, str], peers: PeerPort, peer_sender: PeerSender) -> None:
         self._replica = replica
         self._peers = peers
-        self._sending = sending
-        self.reach = AddressBook(replica.node, seeds, replica.membership)
-        self._found = replica.memory
-        """With what this life began."""
+        self._peer_sender = peer_sender
+        self.address_book = AddressBook(replica.node, seeds, replica.membership)
+        self.reach = self.address_book  # alias for embedding and the simulator
+        self._watermark_at_start = replica.memory
+        """This node's watermark at startup."""
         self._greeted: set[NodeId] = set()
-        self.doubts: dict[NodeId, SuspectedRollback] = {}
-        """By who remembers more of this node than it had. Until each was asked at home this node votes for nothing, and
-        hears nobody: what it was taught would hide what it has forgotten (P9)."""
-        self._tell()
+        self.suspected_rollbacks: dict[NodeId, SuspectedRollback] = {}
+        """Suspected rollbacks, by the peer that reported them. Until each peer has been queried at its known address,
+        this node does not vote and ignores all peer messages, because catching up would hide the loss (P9).
+        """
+        self._update_links()
 
     def change(self, asked: ChangeMembers, *, is_dry_run: bool = False) -> NoChange | None:
-        """A change says where every member is: where the log does not yet, it is as this node knows it.
+        """Propose a membership change, adding the configured address of each member that has none in the log.
 
-        Returns why it is refused, or None.
+        Returns the reason for a refusal, or None.
         """
         if problem := why_impossible(asked):
             return NoChange(NoChangeCode.IMPOSSIBLE, problem)
         membership = self._replica.membership
         told = {member.node for member in (*membership.described, *asked.described) if member.address}
-        seeds = [Member(node, address) for node, address in self.reach.addresses.items() if address]
+        seeds = [Member(node, address) for node, address in self.address_book.addresses.items() if address]
         described = [*(member for member in seeds if member.node not in told), *asked.described]
         addressed, unused_from = {member.node for member in described if member.address}, membership.unused_from
         if lost := [node_name(node) for node in asked.learners if node >= unused_from and node not in addressed]:
-            return NoChange(NoChangeCode.NO_ADDRESS, f"nobody knows where {', '.join(lost)} is reached")
+            return NoChange(NoChangeCode.NO_ADDRESS, f"no address is known for {', '.join(lost)}")
         return self._replica.change_members(
             asked.voters, asked.learners, asked.if_version, described, is_dry_run=is_dry_run
         )
 
     @property
     def problem(self) -> str:
-        """Empty, or why this node is not fully at work."""
+        """The reason why this node is not fully operational; empty if it is."""
         if awaited := self._replica.standing.awaited_peers:
             return f"it started with an empty log and does not vote before it has tried {_names(awaited)}"
-        if not self.doubts:
+        if not self.suspected_rollbacks:
             return self._replica.problem
-        unknown = _names(self.doubts.keys() - self.reach.ways)
-        step = f"knows no address of {unknown} to ask at" if unknown else "asks there"
-        return f"it may have forgotten what {_names(self.doubts)} heard from it, and {step}"
+        unknown = _names(self.suspected_rollbacks.keys() - self.address_book.routes)
+        step = f"has no address of {unknown} to verify that" if unknown else "is verifying that"
+        return f"it may have lost data that it acknowledged to {_names(self.suspected_rollbacks)}, and {step}"
 
     def on_messages(self, event: PeerMessages) -> None:
-        if not self.doubts:
+        if not self.suspected_rollbacks:
             for message in event.messages:
                 self._replica.on_message(event.peer, message)
 
     def on_remembered(self, event: Remembered, now_s: float) -> None:
-        """Raises ``SetBack``, before anything that this turn leads to is said or written.
+        """Resolve a suspected rollback with the peer's verified watermark.
 
-        A peer that was started again since it greeted has forgotten what it said, and can take nothing back.
+        A peer that has restarted since its handshake has forgotten its claim, so its answer cannot clear the suspicion.
+
+        Raises:
+            SetBack: The rollback is confirmed. This turn has sent and written nothing yet.
         """
-        doubt = self.doubts.get(event.peer)
+        doubt = self.suspected_rollbacks.get(event.peer)
         if doubt is not None:
             self._check(doubt.had, event.peer, event.memory)
             if now_s - event.uptime_s <= doubt.at_s:
-                del self.doubts[event.peer]
-                self._replica.on_doubted(is_doubted=bool(self.doubts))
+                del self.suspected_rollbacks[event.peer]
+                self._replica.on_doubted(is_doubted=bool(self.suspected_rollbacks))
 
     def _check(self, had: Watermark, peer: NodeId, remembered: Watermark) -> None:
         if lack := had.lack_of(remembered):
             raise SetBack(
-                f"{node_name(self._replica.node)} has forgotten what {node_name(peer)} heard from it: {lack}. So "
-                "its disk was set back, by a snapshot or an older copy, and its votes must not count any more. Run "
-                "`replog rejoin DIR`: it comes back with its state, under a new name. That takes a quorum of the "
-                "others; if they were set back, too, see `replog recover survey`.",
+                f"{node_name(self._replica.node)} has lost data that it acknowledged to {node_name(peer)}: {lack}. "
+                "Its disk was rolled back to a snapshot or an older copy, so it must not vote again. Run "
+                "`replog rejoin DIR` to rejoin with its state under a new node id. That needs a quorum of the "
+                "other nodes; if they were rolled back too, see `replog recover survey`.",
                 lack=lack,
             )
 
     def on_opened(self, event: PeerOpened, now_s: float) -> None:
-        """What a peer remembers is held against what this node had when it last could say anything to him: one that has
-        forgotten something catches up at once. Raises ``SetBack`` if it is proved who says so."""
-        doubt = self.doubts.get(event.peer)
-        had = doubt.had if doubt else self._replica.memory if event.peer in self._greeted else self._found
+        """Register a peer connection, and check the watermark that the peer reports for this node.
+
+        The comparison uses this node's watermark from when it could last send to that peer, because a rolled-back node
+        catches up quickly.
+
+        Raises:
+            SetBack: An authenticated peer reports more than this node had.
+        """
+        doubt = self.suspected_rollbacks.get(event.peer)
+        had = doubt.had if doubt else self._replica.memory if event.peer in self._greeted else self._watermark_at_start
         self._greeted.add(event.peer)
         if event.is_proved:
             self._check(had, event.peer, event.remembered)
         elif had.lack_of(event.remembered):
-            self.doubts[event.peer] = SuspectedRollback(had, now_s)
-        self._replica.on_doubted(is_doubted=bool(self.doubts))
-        self._sending.connected.add(event.peer)
+            self.suspected_rollbacks[event.peer] = SuspectedRollback(had, now_s)
+        self._replica.on_doubted(is_doubted=bool(self.suspected_rollbacks))
+        self._peer_sender.connected.add(event.peer)
         self._replica.on_link_opened(event.peer)
 
     def on_closed(self, event: PeerClosed) -> None:
-        self._sending.connected.discard(event.peer)
+        self._peer_sender.connected.discard(event.peer)
         self._replica.on_link_closed(event.peer)
 
     def on_changed(self) -> None:
-        """Who is reached where is what the newest membership says."""
-        self.reach.follow(self._replica.membership)
-        self._tell()
+        """Update the address book and the peer connections from the newest membership."""
+        self.address_book.follow(self._replica.membership)
+        self._update_links()
 
-    def _tell(self) -> None:
-        self._sending.thrifty.follow(node for node in self.reach.addresses if node != self._replica.node)
-        self._peers.follow(self.reach.ways)
+    def _update_links(self) -> None:
+        self._peer_sender.thrifty.follow(node for node in self.address_book.addresses if node != self._replica.node)
+        self._peers.follow(self.address_book.routes)
 
 
 def _names(nodes: Iterable[NodeId]) -> str:
@@ -167,11 +172,15 @@ def _names(nodes: Iterable[NodeId]) -> str:
 
 
 class SilentLinks:
-    """Closes those over which nothing comes.
+    """Closes half-open peer connections, on which packets are lost without an error.
 
-    Parameters
-    ----------
-    rounds_max: of silence.
+    The kernel takes minutes to give up on such a connection. A live peer sends something in every heartbeat round, so
+    the connection is closed after ``rounds_max`` rounds without a single byte. Bytes are counted because heartbeats can
+    queue behind a large message on a slow link. Rounds are counted instead of seconds so that a pause of this process
+    closes nothing.
+
+    Both ends decide independently: the dialer reconnects, and the other end drops its unsent data. Closing a live
+    connection by mistake costs only a reconnect.
     """
 
     def __init__(self, peers: PeerPort, rounds_max: int, log: EventLog) -> None:
@@ -179,10 +188,10 @@ class SilentLinks:
         self._rounds_max = rounds_max
         self._log = log
         self._heard: dict[NodeId, tuple[int, int]] = {}
-        """How many bytes had come, and after which silent round that was first seen."""
+        """For each peer, the byte count received so far and the silent round in which that count was first seen."""
 
     def on_silence(self, peer: NodeId, rounds: int) -> None:
-        """Another round without a heartbeat or an answer, the ``rounds``-th in a row; told from the first one on."""
+        """Record the ``rounds``-th consecutive round without a heartbeat or reply from ``peer``, starting at 1."""
         received = self._peers.bytes_received(peer)
         if received < 0:
             return

@@ -1,24 +1,16 @@
-"""What leaves for the peers, and when: at once, a moment later, or only when the write that it rests on is durable.
+"""Send messages to peers: immediately, after a short delay, or once the write that they depend on is durable.
 
-Rule protected: what rests on a write leaves after it (P1, PITFALLS 5, 6).
+A message that depends on a log write is sent only after that write is durable (P1, PITFALLS 5, 6).
 
-Never: change what is said, or the order in which one peer hears it.
+At low load, a command is sent immediately only to the voters that its quorum needs, because the others would just
+compete for CPUs and disks. Their messages are buffered for ``thrift_s`` (5 ms) and leave with the next turn, as one
+frame and one write. A turn is scheduled for them only if none has occurred after half as long again. This is the
+"thrifty" optimization of Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments* (SOSP
+2013), except that every peer eventually receives everything.
 
-Sends a lone command at once to as many voters as its quorum needs, and to the others a moment later.
-
-While nothing else is under way, a command waits for its leader's disk and for those of a quorum, and whoever is not
-needed for that only competes with them for processors and disks. So what the others are sent is kept for five
-milliseconds and leaves with the first turn after that, together with what came till then: one frame, one write; a turn
-is taken for it alone only if none has come half as much later. This is the "thrifty" optimization of
-Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments* (SOSP 2013), but for the others
-being sent everything after all.
-
-While one command follows the other and each is chosen in time, the five milliseconds begin anew with each, up to
-``KEPT_TIMES_MAX`` times as long in all: the others are disturbed less often, and no command waits longer for them.
-
-It changes when a message leaves, never which messages leave or in what order a peer gets them; so it needs to know
-nothing of ballots. If those that were asked first turn out to be slow, nothing is kept for a while, and then others
-come first.
+While consecutive commands are chosen in time, each restarts the delay, up to ``KEPT_TIMES_MAX`` times ``thrift_s`` in
+total. If the preferred voters are slow, buffering is suspended for a while and then other voters are preferred. The
+delay never changes which messages a peer receives or their order, so it needs no knowledge of ballots.
 """
 
 from __future__ import annotations
@@ -35,23 +27,23 @@ from replog.paxos.messages import Message, Outbound
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 
-_GENEROUS_TIMES_MAX = 100
-"""After those asked first were slow, nothing is kept for a while: twice as long as after the last time, at most so many
-times as long as a message is kept otherwise. One pause of a disk is no reason to ask everybody for long."""
+_SUSPENSION_FACTOR_MAX = 100
+"""The longest suspension of buffering, as a multiple of the buffering delay. The suspension grows each time the
+preferred voters are slow, so that a single disk stall causes only a short one.
+"""
 
 KEPT_TIMES_MAX = 5
 KEPT_MESSAGES_MAX = 64
-"""With so many kept for one peer nobody is spared any more, and what is kept leaves with what comes next."""
+"""With this many messages buffered for one peer, buffering stops and they are sent with the next message."""
 
 
 class Thrifty:
-    """Messages kept for peers that a quorum does not need.
+    """Briefly buffers the messages for peers that a quorum does not need.
 
-    Parameters
-    ----------
-    keep_s: how long a message is kept; 0: none is.
-    send: sends a frame to a peer.
-    is_chosen: whether a slot is known to be chosen.
+    Args:
+        keep_s: How long to buffer a message; 0 disables buffering.
+        send: Sends one frame to a peer.
+        is_chosen: Returns whether a slot is known to be chosen.
     """
 
     def __init__(
@@ -66,46 +58,46 @@ class Thrifty:
         self._is_chosen = is_chosen
         self._kept: dict[NodeId, list[Message]] = {}
         self._first_slot = BEFORE_LOG
-        """The first one that is kept and was not seen chosen."""
+        """The first buffered slot that has not been seen to be chosen."""
         self._kept_until_s = 0.0
-        self._asked: list[NodeId] = []
-        self._generous_times = 1
-        self._generous_until_s = 0.0
+        self._preferred: list[NodeId] = []
+        self._suspension_factor = 1
+        self._suspended_until_s = 0.0
         self.due_s = math.inf
-        """From when on ``send_due`` has something to send."""
+        """The time from which ``send_due`` has something to send."""
         self.deadline_s = math.inf
-        """Not later than this it ought to be called: a turn for this alone is worth less than one that comes anyway."""
+        """The latest time to call ``send_due``. It is after ``due_s``, because another turn usually comes in between.
+        """
 
     def follow(self, peers: Iterable[NodeId]) -> None:
-        """These are the peers, in the order in which they are asked first; those that were there keep their places."""
+        """Set the peers, in order of preference. Peers that were already known keep their order."""
         there = dict.fromkeys(peers)
         self._order = list(dict.fromkeys(peer for peer in (*self._order, *there) if peer in there))
 
     @property
     def kept_count(self) -> int:
-        """Messages kept for one peer, at most."""
+        """The largest number of messages buffered for one peer."""
         return max(map(len, self._kept.values()), default=0)
 
     def spare(self, slot: Slot, reachable: Collection[NodeId], needed: int, now_s: float) -> Collection[NodeId]:
-        """Whom the proposal of ``slot`` need not reach at once.
+        """Return the peers that do not need the proposal for ``slot`` immediately.
 
-        Parameters
-        ----------
-        reachable: the voters that are connected, without this node.
-        needed: how many of them make a quorum with this node.
-        now_s: monotonic seconds.
+        Args:
+            reachable: The connected voters, excluding this node.
+            needed: How many of them form a quorum with this node.
+            now_s: Monotonic seconds.
         """
-        if not self._keep_s or len(reachable) <= needed or now_s < self._generous_until_s:
+        if not self._keep_s or len(reachable) <= needed or now_s < self._suspended_until_s:
             return ()
         if self.kept_count >= KEPT_MESSAGES_MAX:
             return ()
         if self.due_s == math.inf:
             self._kept_until_s = now_s + KEPT_TIMES_MAX * self._keep_s
-            self._asked = [peer for peer in self._order if peer in reachable][:needed]
+            self._preferred = [peer for peer in self._order if peer in reachable][:needed]
             self._watch(slot, now_s)
         elif now_s + self._keep_s <= self._kept_until_s and self._is_chosen(Slot(slot - 1)):
             self._watch(slot, now_s)
-        return [peer for peer in reachable if peer not in self._asked]
+        return [peer for peer in reachable if peer not in self._preferred]
 
     def _watch(self, slot: Slot, now_s: float) -> None:
         self._first_slot = slot
@@ -113,25 +105,25 @@ class Thrifty:
         self.deadline_s = self.due_s + self._keep_s / 2
 
     def keep(self, peer: NodeId, messages: list[Message]) -> None:
-        """Keep messages for a peer that is spared."""
+        """Buffer messages for a peer that the quorum does not need."""
         self._kept.setdefault(peer, []).extend(messages)
 
     def with_kept(self, peer: NodeId, messages: list[Message]) -> list[Message]:
-        """What is sent to a peer when it is sent ``messages``: nothing overtakes what was kept for it."""
+        """Return ``messages`` preceded by the peer's buffered messages, so that their order is preserved."""
         kept = self._kept.pop(peer, None)
         return messages if kept is None else kept + messages
 
     def send_due(self, now_s: float) -> None:
-        """Send what was kept for long enough."""
+        """Send the buffered messages if their delay has elapsed."""
         if now_s < self.due_s:
             return
         self.due_s = self.deadline_s = math.inf
         if self._is_chosen(self._first_slot):
-            self._generous_times = max(1, self._generous_times // 2)
+            self._suspension_factor = max(1, self._suspension_factor // 2)
         else:
-            self._generous_times = min(4 * self._generous_times, _GENEROUS_TIMES_MAX)
-            self._generous_until_s = now_s + self._generous_times * self._keep_s
-            self._order.sort(key=self._asked.__contains__)  # stable: who was asked goes to the end
+            self._suspension_factor = min(4 * self._suspension_factor, _SUSPENSION_FACTOR_MAX)
+            self._suspended_until_s = now_s + self._suspension_factor * self._keep_s
+            self._order.sort(key=self._preferred.__contains__)  # stable sort: the slow voters move to the end
         kept, self._kept = self._kept, {}
         for peer, messages in kept.items():
             self._send(peer, messages)
@@ -141,7 +133,7 @@ LONE_COMMAND_BYTES = 512
 
 
 class PeerSender:
-    """One frame a peer and turn."""
+    """Groups outgoing messages into one frame per peer, and holds back those that depend on a log write."""
 
     def __init__(self, replica: Replica, peers: PeerPort, options: NodeOptions) -> None:
         self._replica = replica
@@ -157,7 +149,7 @@ class PeerSender:
 
     @property
     def voters_connected(self) -> set[NodeId]:
-        """Without this node."""
+        """The connected voters, excluding this node."""
         return self.connected.intersection(self._replica.membership.voters)
 
     def on_time(self, now_s: float) -> None:
@@ -166,7 +158,7 @@ class PeerSender:
             self.thrifty.send_due(now_s)
 
     def sizes(self) -> list[Size]:
-        """What is held is about slots that a disk writes, at a ballot or two; what is kept leaves within a moment."""
+        """Return the buffer sizes and their bounds. Held messages concern the open slots of one or two ballots."""
         options = self._replica.options
         held = sum(len(outbounds) for _, outbounds in self._held)
         return [
@@ -174,9 +166,11 @@ class PeerSender:
             Size("messages kept for a spared peer", self.thrifty.kept_count, 2 * KEPT_MESSAGES_MAX),
         ]
 
-    def send_beside(self, effects: Effects) -> bool:
-        """Send what may leave beside the write, and hold what rests on it; whether the write is about a lone command
-        of a leader."""
+    def send_during_write(self, effects: Effects) -> bool:
+        """Send the messages that do not depend on the log write, and hold the others.
+
+        Returns whether the write is a leader's proposal of a single small command.
+        """
         write = effects.write
         assert write is not None
         is_lone = self._replica.is_leading and _is_lone(write)
@@ -186,8 +180,8 @@ class PeerSender:
             self._held.append((effects.ticket, effects.send_after_write))
         return is_lone
 
-    def let_go(self, ticket: int) -> None:
-        """Everything written up to ``ticket`` is durable."""
+    def release(self, ticket: int) -> None:
+        """Send the messages that were held for the writes up to ``ticket``, which are now durable."""
         held = self._held
         if not held or held[0][0] > ticket:
             return
@@ -197,7 +191,7 @@ class PeerSender:
         self.send(ready)
 
     def send(self, outbounds: Iterable[Outbound], spared: Collection[NodeId] = ()) -> None:
-        """One frame a peer; those to ``spared`` peers a moment later."""
+        """Send one frame to each peer. Messages to ``spared`` peers are buffered briefly."""
         messages: dict[NodeId, list[Message]] = {}
         for outbound in outbounds:
             messages.setdefault(outbound.target, []).append(outbound.message)
@@ -208,12 +202,12 @@ class PeerSender:
                 self._peers.send(peer, self.thrifty.with_kept(peer, batch))
 
     def _spared(self, write: LogWrite) -> Collection[NodeId]:
-        """Whom a lone command need not reach at once."""
+        """Return the voters that do not need a single command immediately."""
         membership = self._replica.membership
         reachable = self.voters_connected
         return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, self._now_s)
 
 
 def _is_lone(write: LogWrite) -> bool:
-    """Whether a leader's write is about one command, so that nothing is gained by gathering more beside it."""
+    """Return whether a leader's write holds a single small command, so that batching would gain nothing."""
     return write.promise is None and len(write.slots) == 1 and len(write.slots[0].value) <= LONE_COMMAND_BYTES

@@ -1,9 +1,8 @@
-"""How the two stores of a node are brought to one position when it starts.
+"""Reconcile the positions of the log store and the state store at startup, in production and in the simulator.
 
-The state may stand above the log's own ``chosen_through``, which is a hint written with the next transaction; and a
-crash can come between the two steps of an install, after the received state is in place and before the log's floor is
-(docs/STATE.md, "Installing"). It may stand below the log's first slot, too, if it was damaged and somebody removed it.
-Both drivers, node and simulator, begin here.
+The state may be ahead of the log's ``chosen_through``, which is only a hint written with the next transaction. A crash
+may also occur after a snapshot is installed but before the log's compaction point follows (docs/STATE.md,
+"Installing"). The state may be behind the log's first slot if an operator removed a corrupt state.
 """
 
 from __future__ import annotations
@@ -22,16 +21,20 @@ from replog.storage.log.interface import LogStore
 def reconcile(
     log: LogStore, applied_through: Slot, installed_through: Slot, membership: Membership | None = None
 ) -> Recovered:
-    """What the log remembers, once its position is at least the state's, and the newest stamp unknown to the state.
+    """Advance the log to at least the state's position. Return the recovered log and its newest unapplied log time.
 
-    ``membership``: the state's, if there has been a change (M12). Raises ``Lacking`` if the log has no room for that.
+    Args:
+        membership: The membership stored in the state, if it has ever changed (M12).
+
+    Raises:
+        Lacking: The log has no free space for the update.
     """
     try:
         recovered = _at_one_position(log, applied_through, installed_through, membership)
-    except StorageFull as error:  # only while somebody looks at the log, so the node may be started again
+    except StorageFull as error:  # happens only while another process reads the log, so a restart can succeed
         raise Lacking(
-            f"the node can't begin: {error} Whoever looks at its log, as `replog verify` does, keeps room from it, "
-            "too. Nothing stored is at fault: start the node again then."
+            f"the node cannot start: {error} A process that reads the log, such as `replog verify`, prevents the "
+            "reuse of free space. The stored data is intact: start the node again when that process has finished."
         ) from error
     return msgspec.structs.replace(
         recovered,
@@ -41,7 +44,7 @@ def reconcile(
 
 
 def _newest_stamp(log: LogStore, applied_through: Slot, recovered: Recovered) -> int:
-    """The newest stamp of what is chosen and not applied (P11)."""
+    """Return the newest log time among the slots that are chosen but not applied (P11)."""
     last = recovered.chosen_through
     above = max(applied_through, recovered.compacted_through, last - STAMPS_SLOTS)
     return max((_stamp_at(log, Slot(number)) for number in range(above + 1, last + 1)), default=0)
@@ -51,21 +54,22 @@ def _stamp_at(log: LogStore, slot: Slot) -> int:
     try:
         found = log.read(slot, slot, slots_max=1, bytes_max=1)
     except Damaged:
-        return 0  # it is repaired before it is applied
+        return 0  # the slot is repaired before it is applied
     return stamp_of(found[0].value) if found else 0
 
 
 def _at_one_position(
     log: LogStore, applied_through: Slot, installed_through: Slot, state_membership: Membership | None
 ) -> Recovered:
-    """What the log remembers, once its position is at least the state's.
+    """Advance the log to at least the state's position, and return the recovered log.
 
-    Up to ``installed_through`` the state came from a peer. It says that those slots are chosen, and nothing about what
-    stands in them here, which may be acceptances that lost (P6): the install is finished, and they go. What was applied
-    above that was released from this log, so the log may say that it is chosen. What is missing or damaged there is
-    repaired like any other chosen slot (P10); no floor passes over it, since the slots below may be kept for a state
-    that is behind (W1). A log that holds nothing yet begins at the state. Where the log begins above the state, the
-    last slot that is gone counts as damaged: nothing but a peer's state goes over it.
+    Up to ``installed_through`` the state came from a peer's snapshot. Those slots are chosen, but the local entries may
+    be proposals that lost (P6), so they are dropped. Slots applied above that came from this log, so they are marked as
+    chosen. Missing or corrupt ones are repaired like any chosen slot (P10). They are not compacted away, because a
+    lagging state may need the slots below (W1).
+
+    An empty log starts at the state's position. If the log starts above the state, the last compacted slot is marked as
+    corrupt, so that only a peer's snapshot can fill the gap.
     """
     recovered = log.recover()
     if installed_through > recovered.compacted_through:
@@ -85,7 +89,7 @@ def _at_one_position(
 
 
 def _newest_membership(recovered: Recovered, applied_through: Slot) -> Membership:
-    """The newest one known chosen, with those in the slots that the state says are chosen."""
+    """Return the newest chosen membership, including those in slots that the state has applied."""
     found = [decode_membership(record.value) for record in recovered.accepted if record.slot <= applied_through]
     chosen = [recovered.membership, *(membership for membership in found if membership is not None)]
     return max(chosen, key=lambda membership: membership.version)

@@ -1,23 +1,22 @@
-"""Where the time of a command goes, slot by slot: waiting, the own disk, the quorum, the state machine.
+"""Measure commit latency per slot, in four stages: queueing, local log write, quorum and apply.
 
-The four stages follow on one another without a gap, so together they are what a command takes at the node that
-proposed it; what a client sees beyond that is its own, the network's, and the node's reading and answering. Work is per
-slot: five readings of a clock; they are added up when somebody looks, or when there are many.
-
-Never: decide anything, or let anything that decides see it.
+The stages are contiguous, so their sum is a command's latency on the node that proposed it. A client also sees its own
+time, the network, and the node's request and reply handling. Each slot costs five clock readings, which are added to
+the histograms lazily. No protocol decision may depend on these measurements.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
 from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies
 from replog.histogram import Histogram
+from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import AcceptedSlot
@@ -25,19 +24,17 @@ from replog.paxos.replica import Replica
 from replog.wire.client_messages import SlotTiming
 from replog.wire.status import SlowSlot
 
-from .client_dispatch import ClientDispatcher
-
 STAGES: Final = ("queue", "log_write", "quorum", "apply")
 COUNTED_AT_ONCE: Final = 64
 LONG_TURN_S: Final = 0.01
-"""A turn as long as this is told with ``on_long_turn``."""
+"""A turn that takes at least this long is reported to ``on_long_turn``."""
 SLOW_KEPT: Final = 16
 SLOW_FOR_MS: Final = 600_000
-"""The slowest slots are kept for this long at least, and for twice as long at most."""
+"""The slowest slots are retained for at least this long, and at most twice as long."""
 
 
 class _Slot(msgspec.Struct, gc=False):
-    """A slot that was proposed here and is not counted yet; times on the stopwatch, in seconds."""
+    """The timestamps of a slot that this node proposed, in stopwatch seconds."""
 
     waits_since_s: float
     proposed_s: float
@@ -47,10 +44,10 @@ class _Slot(msgspec.Struct, gc=False):
     applied_s: float = 0.0
     decisive: NodeId = NodeId(0)
     held_up_s: float = 0.0
-    """By the state machine, which ran something else."""
+    """The time spent waiting while the state machine applied other slots."""
 
     def hold_up(self, seconds: float, now_s: float) -> None:
-        """It waited up to ``seconds`` until now for the state machine, and not for what it is at."""
+        """Attribute up to the last ``seconds`` to the apply stage instead of the slot's current stage."""
         seconds = min(seconds, now_s - (self.chosen_s or self.durable_s or self.proposed_s))
         self.held_up_s += seconds
         self.waits_since_s += seconds
@@ -59,7 +56,7 @@ class _Slot(msgspec.Struct, gc=False):
         self.chosen_s += seconds if self.chosen_s else 0.0
 
     def stages_us(self) -> tuple[int, int, int, int]:
-        """How long it was in each of ``STAGES``, in microseconds."""
+        """Return the time spent in each of ``STAGES``, in microseconds."""
         return (
             int(1e6 * (self.proposed_s - self.waits_since_s)),
             int(1e6 * (self.durable_s - self.proposed_s)),
@@ -68,27 +65,26 @@ class _Slot(msgspec.Struct, gc=False):
         )
 
 
-class Timed(Protocol):
-    """The driver, as far as it is looked at here."""
-
-    replica: Replica
-    clients: Clients
-    serving: ClientDispatcher
-
-    @property
-    def applied_through(self) -> Slot: ...
-
-
 class SlotTimes:
-    """Of the slots that this node has proposed.
+    """Measures the latency of the slots that this node proposes.
 
-    Parameters
-    ----------
-    stopwatch: seconds, from any beginning.
+    Args:
+        has_queued_requests: Returns whether client requests are waiting to be handled.
+        stopwatch: Returns seconds since an arbitrary origin.
     """
 
-    def __init__(self, driver: Timed, stopwatch: Callable[[], float]) -> None:
-        self._driver = driver
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        clients: Clients,
+        has_queued_requests: Callable[[], bool],
+        stopwatch: Callable[[], float],
+    ) -> None:
+        self._replica = replica
+        self._position = position
+        self._clients = clients
+        self._has_queued_requests = has_queued_requests
         self._stopwatch = stopwatch
         self._open: dict[Slot, _Slot] = {}
         self._writes: deque[tuple[int, list[_Slot]]] = deque()
@@ -96,53 +92,53 @@ class SlotTimes:
         self._whole = Histogram()
         self._stages = {stage: Histogram() for stage in STAGES}
         self.waits_since_s: float | None = None
-        """Since when something of clients waits; None: nothing does."""
+        """The arrival time of the oldest waiting client request; None if no request is waiting."""
         self.time_ms = 0
-        """Wall clock of this turn."""
+        """The wall-clock time of the current turn."""
         self.slowest = Slowest()
 
     @property
     def whole(self) -> Histogram:
-        """Microseconds from the first command's arrival until all of the slot's are applied."""
+        """The histogram of microseconds from the arrival of a slot's first command until the slot is applied."""
         self._count()
         return self._whole
 
     @property
     def stages(self) -> Mapping[str, Histogram]:
-        """The parts of that."""
+        """The latency histogram of each stage, in microseconds."""
         self._count()
         return self._stages
 
     @property
     def oldest_proposal_s(self) -> float:
-        """For how long the oldest slot that this node has proposed has waited to be chosen; 0: none does."""
-        replica = self._driver.replica
+        """How long this node's oldest proposal has been waiting to be chosen; 0 if none is waiting."""
+        replica = self._replica
         if not replica.statistics().slots_in_flight:
             return 0.0
         slot = self._open.get(Slot(replica.chosen_through + 1))  # slots have no gaps (P4)
         return self._stopwatch() - slot.proposed_s if slot else 0.0
 
     def on_arrived(self) -> None:
-        """What a client has done waits for a turn, and nothing did before."""
+        """Start the queueing clock, because a client event has arrived and none was waiting."""
         self.waits_since_s = self._stopwatch()
 
     def on_turn_ended(self) -> None:
-        """What has arrived by now has a slot, or waits for one."""
+        """Stop the queueing clock if no client request is still waiting for a slot."""
         if self.waits_since_s is not None:
-            is_waiting = self._driver.replica.submissions_waiting or self._driver.serving.is_awaited()
+            is_waiting = self._replica.submissions_waiting or self._has_queued_requests()
             self.waits_since_s = self.waits_since_s if is_waiting else None
 
     def on_long_turn(self, seconds: float) -> None:
-        """The node did nothing else for ``seconds``: mostly a command that takes long."""
+        """Attribute a long turn, usually caused by a slow command, to the apply stage of all slots in flight."""
         now_s = self._stopwatch()
         for slot in self._open.values():
             slot.hold_up(seconds, now_s)
 
     def on_proposed(self, ticket: int, records: Sequence[AcceptedSlot]) -> None:
-        """This node leads, and the write of this ticket is its acceptance of what it proposes."""
+        """Record that this leader has proposed ``records``. ``ticket`` identifies its local write of them."""
         now_s = self._stopwatch()
         waits_since_s = now_s if self.waits_since_s is None else self.waits_since_s
-        self.waits_since_s = now_s  # whatever had no room in these slots
+        self.waits_since_s = now_s  # for the requests that did not fit in these slots
         proposed = []
         for record in records:
             slot = self._open[record.slot] = _Slot(waits_since_s, now_s, len(record.value))
@@ -150,7 +146,7 @@ class SlotTimes:
         self._writes.append((ticket, proposed))
 
     def on_written(self, ticket: int) -> None:
-        """The write of this ticket and all before it are durable here."""
+        """Record that the local log writes up to ``ticket`` are durable."""
         if not self._writes:
             return
         now_s = self._stopwatch()
@@ -159,11 +155,11 @@ class SlotTimes:
                 slot.durable_s = now_s
 
     def on_chosen(self, records: Sequence[AcceptedSlot]) -> None:
-        """These are chosen, and durable here."""
+        """Record that these slots are chosen and locally durable."""
         if not self._open:
             return
-        replica = self._driver.replica
-        if not replica.is_leading:  # others may make something of what was proposed here, or nothing
+        replica = self._replica
+        if not replica.is_leading:  # the next leader may or may not complete this node's proposals
             self._open.clear()
             self._writes.clear()
             return
@@ -174,10 +170,10 @@ class SlotTimes:
                 slot.chosen_s, slot.decisive = now_s, decisive
 
     def on_applied(self, outcomes: Sequence[Outcome]) -> None:
-        """The state machine has run a slot: whoever waits for it is told, and where the time went, if he asked."""
-        timing, clients = None, self._driver.clients
+        """Record that a slot was applied, and send its outcomes to the clients, with timings if requested."""
+        timing, clients = None, self._clients
         if self._open:
-            number = self._driver.applied_through
+            number = self._position.applied_through
             slot = self._open.pop(number, None)
             if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
                 slot.applied_s = self._stopwatch()
@@ -187,13 +183,13 @@ class SlotTimes:
                 took_s = slot.applied_s - slot.waits_since_s + slot.held_up_s
                 if self.slowest.wants(took_s, self.time_ms) and (commands := _commands(outcomes)):
                     trace = _trace(outcomes, clients.timed)
-                    self.slowest.add(_told(number, slot, commands, trace, self.time_ms))
+                    self.slowest.add(_slow_slot(number, slot, commands, trace, self.time_ms))
                 if len(self._uncounted) >= COUNTED_AT_ONCE:
                     self._count()
         clients.on_outcomes(outcomes, timing)
 
     def _count(self) -> None:
-        """Many at once: the code and the buckets are in the CPU's cache for all but the first."""
+        """Add the finished slots to the histograms. Batching keeps the code and the buckets in the CPU cache."""
         add_whole, adds = self._whole.add, [stage.add for stage in self._stages.values()]
         for slot in self._uncounted:
             stages_us = slot.stages_us()
@@ -208,7 +204,7 @@ def _commands(outcomes: Sequence[Outcome]) -> int:
 
 
 def _trace(outcomes: Sequence[Outcome], timed: Mapping[bytes, tuple[int, str]]) -> str:
-    """The id of a trace that a command of this slot is part of, if a client has named one with it."""
+    """Return the trace id that a client attached to a command in this slot, or an empty string."""
     for key, message, _ in outcomes:
         if type(message) is Replies and key in timed:
             first, trace = timed[key]
@@ -217,7 +213,7 @@ def _trace(outcomes: Sequence[Outcome], timed: Mapping[bytes, tuple[int, str]]) 
     return ""
 
 
-def _told(number: Slot, slot: _Slot, commands: int, trace: str, time_ms: int) -> SlowSlot:
+def _slow_slot(number: Slot, slot: _Slot, commands: int, trace: str, time_ms: int) -> SlowSlot:
     queue_ms, log_write_ms, quorum_ms, apply_ms = (stage_us / 1000 for stage_us in slot.stages_us())
     return SlowSlot(
         at_ms=time_ms,
@@ -235,24 +231,24 @@ def _told(number: Slot, slot: _Slot, commands: int, trace: str, time_ms: int) ->
 
 
 class Slowest:
-    """The slowest slots lately, in fixed memory: those of a span of time, and of the one before."""
+    """Tracks the slowest slots of the current and the previous time window, in fixed memory."""
 
     def __init__(self) -> None:
         self._spans: tuple[list[SlowSlot], list[SlowSlot]] = ([], [])
         self._ends_ms = 0
         self._above_s = 0.0
-        """Within this span only a slot that took longer is worth adding."""
+        """The latency that a slot must exceed to be added in the current window."""
 
     def wants(self, took_s: float, time_ms: int) -> bool:
-        """Whether a slot is worth adding: what was slow in one span is no measure for another."""
+        """Return whether a slot is slow enough to add. The threshold resets with each window."""
         return took_s > self._above_s or not self._is_in_span(time_ms)
 
     def _is_in_span(self, time_ms: int) -> bool:
-        """A clock that was set back a little still is."""
+        """Return whether ``time_ms`` is in the current window, allowing for a small backward clock step."""
         return self._ends_ms - 2 * SLOW_FOR_MS < time_ms < self._ends_ms
 
     def add(self, slot: SlowSlot) -> None:
-        """Keep it as long as it is among the slowest."""
+        """Add a slot, and evict the fastest one if the window is full."""
         if not self._is_in_span(slot.at_ms):
             self._spans = ([], self._spans[0] if 0 <= slot.at_ms - self._ends_ms < SLOW_FOR_MS else [])
             self._ends_ms = slot.at_ms + SLOW_FOR_MS
@@ -263,7 +259,7 @@ class Slowest:
         self._above_s = newest[-1].total_ms / 1000 if len(newest) == SLOW_KEPT else 0.0
 
     def slots(self, time_ms: int) -> list[SlowSlot]:
-        """The slowest first; those of the last ``SLOW_FOR_MS`` are all among them, as far as there is room."""
+        """Return up to ``SLOW_KEPT`` slots, slowest first, covering at least the last ``SLOW_FOR_MS``."""
         found = sorted((slot for span in self._spans for slot in span), key=_total_ms, reverse=True)
         return [slot for slot in found if slot.at_ms > time_ms - 2 * SLOW_FOR_MS][:SLOW_KEPT]
 

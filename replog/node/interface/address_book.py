@@ -1,16 +1,15 @@
-"""Where the other nodes are reached, who begins a link to whom, and whose link is taken.
+"""The peers' addresses, which node dials which, and which peers may connect.
 
-The log's word counts (``Membership.described``); where it has none, the node's own configuration says where a member
-was when it was started, and whom to ask first. Where the two differ both are tried: when all machines have moved at
-once there is no quorum that could put the new addresses into the log, until they find each other by the configuration.
-The lower id of two dials, so that there is one link a pair. The other
-one dials too where none has come for a while: it may know a member that does not know it yet, and one that was away
-while it was removed, or while everybody it knew was replaced, has nobody else to hear it from (M6, M7).
+The address in the log (``Membership.described``) takes precedence, and the configuration supplies missing ones and the
+nodes to contact first. If the two differ, both are tried: after all machines have moved, there is no quorum to record
+the new addresses until the nodes find each other through the configuration.
 
-Rule protected: a node that is no member here is linked with only where it may teach or be taught (M6, M7), and under no
-other incarnation than the log says (P9, M7).
+The node with the lower id dials, so that each pair has one connection. The other node dials too if no connection
+arrives for a while. It may know a member that does not know it yet, or it may have been offline while it was removed or
+while all its peers were replaced (M6, M7).
 
-Never: dial; believe an address beyond trying it.
+A non-member may connect only if one side may need to catch up from the other (M6, M7). A peer must have the incarnation
+that the log records (P9, M7).
 """
 
 from __future__ import annotations
@@ -24,17 +23,16 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 
 SECOND_S: Final = 1.0
-"""Whoever does not dial first waits so long for a link; an election is over by then."""
+"""How long the node with the higher id waits before it dials. An election finishes within this time."""
 
 
 @attrs.frozen
 class Route:
-    """How a link to another node comes about.
+    """How to connect to one peer.
 
-    Parameters
-    ----------
-    addresses: ``host:port`` each, tried in turns; the greeting proves who is there.
-    patience_s: 0: this node dials; else it dials where no link has come for so long.
+    Attributes:
+        addresses: The ``host:port`` addresses to try in turn. The handshake verifies which node answers.
+        patience_s: How long to wait for the peer to connect before dialing it; 0 means dial immediately.
     """
 
     addresses: tuple[str, ...]
@@ -42,12 +40,11 @@ class Route:
 
 
 class AddressBook:
-    """One node's view of where the others are.
+    """One node's view of its peers' addresses.
 
-    Parameters
-    ----------
-    seeds: addresses from the configuration: of members of whom the log has none, and of nodes to ask first.
-    membership: the newest that is known chosen.
+    Args:
+        seeds: Addresses from the configuration, of members without one in the log and of nodes to contact first.
+        membership: The newest membership that is known to be chosen.
     """
 
     def __init__(self, node: NodeId, seeds: Mapping[NodeId, str], membership: Membership) -> None:
@@ -56,38 +53,38 @@ class AddressBook:
         self.follow(membership)
 
     def follow(self, membership: Membership) -> None:
-        """These are the members from here on."""
+        """Update the addresses and routes for a new membership."""
         self._membership = membership
         self.addresses = {node: self._address_of(node) for node in self._in_order()}
-        """Of the members, this node included: where they are told to be; empty where nobody has said it."""
-        self.ways = self._ways()
-        """By node: all others that this node has, or wants, a link to."""
+        """The advertised address of each member, including this node; empty if it is unknown."""
+        self.routes = self._routes()
+        """The route to each node that this node should be connected to."""
 
     @property
     def told(self) -> tuple[tuple[NodeId, str], ...]:
-        """The members and their addresses, for whoever may have to find them."""
+        """The members that have a known address, with that address, as advertised to clients and peers."""
         return tuple((node, address) for node, address in self.addresses.items() if address)
 
     @property
     def version(self) -> int:
-        """Of the members that are followed."""
+        """The version of the current membership."""
         return self._membership.version
 
     @property
     def own_address(self) -> str:
-        """Where this node is reached: by its configuration, else by the log; empty: nobody says."""
+        """This node's address from its configuration, or else from the log; empty if neither has one."""
         return self.seeds.get(self._node, "") or self.addresses.get(self._node, "")
 
     def _address_of(self, node: NodeId) -> str:
         return self._membership.described_as(node).address or self.seeds.get(node, "")
 
     def _in_order(self) -> list[NodeId]:
-        """Those that the configuration names, in its order, in which a lone command asks them; then the others."""
+        """Return the members, those in the configuration first. Thrifty sending prefers voters in this order."""
         members = self._membership.members
         named = [node for node in self.seeds if node in members]
         return [*named, *(node for node in members if node not in self.seeds)]
 
-    def _ways(self) -> dict[NodeId, Route]:
+    def _routes(self) -> dict[NodeId, Route]:
         unused_from = self._membership.unused_from
         may_have_joined = [node for node in self.seeds if node >= unused_from]  # a lower id was removed
         found = {}
@@ -98,7 +95,7 @@ class AddressBook:
         return found
 
     def refusal_of(self, peer: NodeId, incarnation: bytes, version: int = 0) -> str:
-        """Empty, or why there is no link to whoever says that it is ``peer``, with members of this ``version``."""
+        """Return why a node that claims to be ``peer``, at membership ``version``, is refused, or an empty string."""
         if peer == self._node:
             return (
                 f"this address leads back to {node_name(peer)} itself, and is not the other member's: `replog member "
@@ -115,9 +112,10 @@ class AddressBook:
         return ""
 
     def _is_expected(self, peer: NodeId) -> bool:
-        """Before the first change a node that is no member is a mistake; then it may have to learn, or to teach.
+        """Return whether ``peer`` may connect. A non-member may after the first membership change, for catch-up.
 
-        One that knows of a later change has to teach: this node may have been cut off while all others were replaced.
+        The caller also admits a peer with a newer membership, because this node may have been partitioned while all
+        other members were replaced.
         """
         membership = self._membership
         is_changed = membership.version > 1 or self._node not in membership.members

@@ -1,8 +1,7 @@
-"""Who may ask what of a node: one table from each kind of message to a role, and roles by who somebody is proved to be.
+"""Role-based authorization: the role that each message type requires, and the roles of each client identity.
 
-What stands in no table is refused, and so is who has no role: an answer with a sentence, never a closed link.
-
-Never: look at what a message holds; trust a name that is not proved.
+A message type that is not in the table is refused. A client without the required role gets a refusal with a reason, and
+its connection stays open. Only authenticated names are trusted.
 """
 
 from __future__ import annotations
@@ -33,20 +32,20 @@ from .client_link import ClientLink
 
 
 class Role(enum.StrEnum):
-    """What somebody may do."""
+    """A permission that a client or peer can hold."""
 
     READ = "read"
-    """Query the state, follow the log, ask a node about itself."""
+    """Query the state, follow the log and request a node's status."""
     WRITE = "write"
     """Submit commands."""
     BACKUP = "backup"
-    """Read the state as a whole, with everybody's sessions, and tell what of it is kept elsewhere."""
+    """Download the whole state, including all clients' sessions, and report backup and archive progress."""
     ADMIN = "admin"
-    """Change the members, move leadership."""
+    """Change the membership and transfer leadership."""
     PEER = "peer"
-    """Take part in the algorithm. Nobody is given it: nodes prove that they are nodes (``trust``)."""
+    """Take part in Paxos. It cannot be granted in ``[access]``: a node holds it through its node certificate."""
     ANYBODY = "anybody"
-    """Whoever is let in: there is nothing to give."""
+    """Held by every connected client."""
 
 
 ROLE_OF: Final[Mapping[type, Role]] = {
@@ -61,12 +60,12 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     Ping: Role.ANYBODY,
     **dict.fromkeys(get_args(Message), Role.PEER),
 }
-"""All that a node can be told, and the role that it takes."""
+"""The role that each message type requires."""
 
 GIVEN: Final = frozenset({Role.READ, Role.WRITE, Role.BACKUP, Role.ADMIN})
-"""The roles that ``[access]`` can give."""
+"""The roles that ``[access]`` can grant."""
 TOLD: Final = tuple(role.value for role in Role if role in GIVEN)
-"""The same in order, for sentences."""
+"""The names of the grantable roles, in a fixed order for error messages."""
 ALL_ROLES: Final = GIVEN | {Role.PEER}
 ANONYMOUS_PATTERN: Final = "anonymous"
 
@@ -77,15 +76,14 @@ USUAL_RULES: Final[Rules] = {
     "client/admin": GIVEN,
     ANONYMOUS_PATTERN: GIVEN,
 }
-"""Where nothing is said. Who comes without TLS is kept out by the network or by nobody, so he may what he always
-might."""
+"""The default rules. A client without TLS has all grantable roles, because only the network can keep it out."""
 
 
 def roles_of(principal: Principal, rules: Rules) -> frozenset[Role]:
-    """Everything that somebody may do: the roles of all patterns that match his name.
+    """Return the union of the roles of all patterns that match the principal's name.
 
-    A node holds the whole state and writes the log, so there is nothing to refuse it. Where links without TLS are taken
-    at all, whoever comes over one may be a node.
+    A node has all roles, because it holds the whole state and writes the log anyway. If plaintext connections are
+    allowed, an unauthenticated caller may be a node, so it also has the peer role.
     """
     if principal.kind == "node":
         return ALL_ROLES
@@ -95,8 +93,10 @@ def roles_of(principal: Principal, rules: Rules) -> frozenset[Role]:
 
 
 def role_for(message: ClientMessage) -> Role | None:
-    """What it takes to ask this; None: nobody may. A change that is only tried out is a question, and what a node has
-    heard of others is a node's."""
+    """Return the role that ``message`` requires, or None if no role permits it.
+
+    A dry-run membership change is a read. Only peers may request the watermarks that a node holds for other nodes.
+    """
     if type(message) is ChangeMembersRequest and message.is_dry_run:
         return Role.READ
     if type(message) is StatusRequest and message.part == "memory":
@@ -106,49 +106,48 @@ def role_for(message: ClientMessage) -> Role | None:
 
 @attrs.frozen(eq=False)
 class Caller:
-    """A client, as the node that serves it sees it.
+    """A connected client with its identity and roles.
 
-    Parameters
-    ----------
-    name: whose certificate it holds, like ``client/shop-1``; empty if that is not proved.
+    Attributes:
+        name: The identity in the client's certificate, such as ``client/shop-1``; empty if it is unauthenticated.
     """
 
     link: ClientLink
     name: str
     roles: frozenset[Role]
     may_all: bool = attrs.field(init=False)
-    """Nothing that a client can say needs to be looked at."""
+    """Whether the client has all grantable roles, so that its messages need no authorization check."""
 
     @may_all.default
     def _has_every_role(self) -> bool:
         return self.roles >= GIVEN
 
     def may(self, message: ClientMessage) -> bool:
-        """Whether it has the role for this."""
+        """Return whether the client has the role that ``message`` requires."""
         role = role_for(message)
         return role in self.roles or role is Role.ANYBODY
 
     @property
     def who(self) -> str:
-        """For people."""
+        """The client's name for logs and error messages."""
         return self.name or ANONYMOUS_PATTERN
 
     @property
     def tenant(self) -> str | int:
-        """Who shares one part of the node with all his links; who proves no name is another one on each."""
+        """The key for quotas and fair queueing: the authenticated name, or else the connection's number."""
         return self.name or self.link.number
 
 
 def rules_checked(rules: Mapping[str, Iterable[str]]) -> dict[str, frozenset[Role]]:
-    """Rules as they are configured.
+    """Validate the ``[access]`` rules, and return them with ``Role`` values.
 
-    Raises
-    ------
-    TypeError: they are something else.
-    ValueError: a pattern can match nobody, or what it gives is no list of roles that can be given.
+    Raises:
+        TypeError: ``rules`` is not a mapping.
+        ValueError: A pattern cannot match any client, or its value is not a list of grantable roles.
     """
     if not isinstance(rules, Mapping):
-        raise TypeError(f'access maps names to roles, like {{"client/shop-*": ["read", "write"]}}, not {rules!r:.100}')
+        example = '{"client/shop-*": ["read", "write"]}'
+        raise TypeError(f"access must map names to roles, like {example}, not {rules!r:.100}")
     return {_pattern_checked(pattern): _roles_checked(pattern, roles) for pattern, roles in rules.items()}
 
 
@@ -156,18 +155,18 @@ def _pattern_checked(pattern: object) -> str:
     if pattern == ANONYMOUS_PATTERN or (isinstance(pattern, str) and pattern.startswith("client/") and pattern[7:]):
         return pattern
     step = (
-        "a node may do everything, so there is nothing to give it"
+        "nodes always have all roles"
         if str(pattern).startswith("node")
-        else ('write "client/NAME", where * stands for anything, or "anonymous" for who proves no name')
+        else 'use "client/NAME", where * is a wildcard, or "anonymous" for unauthenticated clients'
     )
-    raise ValueError(f"access: {pattern!r:.100} is nobody to whom roles are given; {step}.")
+    raise ValueError(f"access: {pattern!r:.100} is not a valid client pattern; {step}.")
 
 
 def _roles_checked(pattern: str, roles: object) -> frozenset[Role]:
     named = f"access: {pattern!r}"
     if isinstance(roles, str) or not isinstance(roles, Iterable):
-        raise ValueError(f'{named} has {roles!r:.100}; roles are a list, like ["read", "write"]')
+        raise ValueError(f'{named} has {roles!r:.100}; roles must be a list, like ["read", "write"]')
     given = frozenset(roles)
     if wrong := [role for role in given if role not in GIVEN]:
-        raise ValueError(f"{named} has the role {wrong[0]!r:.100}; there are {', '.join(TOLD)}.")
+        raise ValueError(f"{named} has the role {wrong[0]!r:.100}; the valid roles are {', '.join(TOLD)}.")
     return frozenset(Role(role) for role in given)

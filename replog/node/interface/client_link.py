@@ -1,18 +1,15 @@
-"""What is asked of a client's link, and of the node that serves it.
-
-Never: decide anything.
-"""
+"""The interface of a client connection, and the types of the callbacks that serve one."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
-from replog.apply.metadata import Restored
-from replog.paxos.ballot import NodeId, Slot
+from replog.wire.client_messages import NodeMessage
 
 
 class ClientLink(Protocol):
-    """One client's link: ``wire.link.Link``, or the simulator's."""
+    """One client connection: a ``net.link.Link``, or the simulator's equivalent."""
 
     number: int
 
@@ -36,25 +33,7 @@ class ClientLink(Protocol):
     def close(self) -> None: ...
 
 
-class NodePosition(Protocol):
-    """What is asked of the node's position."""
-
-    @property
-    def applied_through(self) -> Slot: ...
-
-    @property
-    def genesis(self) -> bytes:
-        """With which batch the log began; empty: it is not known (yet)."""
-        ...
-
-    @property
-    def restored(self) -> Restored | None:
-        """From what the cluster was restored, if it was."""
-        ...
-
-    def gone_through(self, slot: Slot) -> Slot:
-        """Up to here the log is gone; ``slot`` itself is if no member's log can give it any more."""
-        ...
-
-    def leader_address(self) -> tuple[NodeId, str]:
-        """Who leads and where clients reach it; (0, "") if it is unknown."""
+SendToClient = Callable[[ClientLink, NodeMessage, int], None]
+"""Queues a message for a client. The last argument is the size of the payload in bytes, or 0 if it is small."""
+Attempt = Callable[..., int | None]
+"""``attempt(link, function, *arguments)`` calls the function. If that raises, it closes ``link`` and returns None."""

@@ -1,8 +1,8 @@
-"""Everything that can happen to a node, as data: what ``Driver.put`` takes, and all of it.
+"""The driver's input events: everything that ``Driver.put`` accepts.
 
-An event says what happened outside: on a link, on a disk, on the clock of whoever stops the node. Since each is a
-value, a node's life can be printed, recorded and lived again, and the simulator and production can't differ in what
-they tell the driver.
+Each event is a plain value that describes something that happened on a connection or a disk, or a request from the
+node. So a run can be printed, recorded and replayed, and the simulator and production feed the driver the same input.
+The class names are tags in the recording format and must not change.
 """
 
 from __future__ import annotations
@@ -22,8 +22,12 @@ from .jobs import Job
 
 
 class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A link to a peer is greeted and in use. ``remembered``: what this node once had, as was said there (P9);
-    ``is_proved``: by nobody else, as its certificate shows."""
+    """A peer connection has completed its handshake.
+
+    Attributes:
+        remembered: The watermark that the peer has recorded for this node (P9).
+        is_proved: Whether a certificate authenticates the peer.
+    """
 
     peer: NodeId
     remembered: Watermark = NO_MEMORY
@@ -31,7 +35,7 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
 
 
 class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A peer was asked at home what this node once had, by its own words; for ``uptime_s`` it has been running."""
+    """A peer, queried at its known address, has reported its watermark for this node and its own uptime."""
 
     peer: NodeId
     memory: Watermark
@@ -39,11 +43,11 @@ class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
 
 
 class RefusedByPeer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """Somebody who claims to be ``peer`` has refused a link to this node.
+    """A node that claims to be ``peer`` has refused a connection with this node.
 
     Attributes:
-        address: Where the sender says that it can be reached. Empty if it does not say.
-        is_about_incarnation: Whether the sender says that it knows this node by another incarnation.
+        address: The address that the sender advertises; empty if it gave none.
+        is_about_incarnation: Whether the sender reports that it knows this node by another incarnation.
     """
 
     peer: NodeId
@@ -80,32 +84,31 @@ class IdentityUnanswered(msgspec.Struct, array_like=True, frozen=True, gc=False,
 
 
 class PeerClosed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The link to a peer is gone."""
+    """The connection to a peer has closed."""
 
     peer: NodeId
 
 
 class PeerArriving(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A part of a long message has come from a peer; told now and then until it is whole."""
+    """Part of a large frame has arrived from a peer. Repeated periodically until the frame is complete."""
 
     peer: NodeId
 
 
 class PeerMessages(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """What one frame of a peer holds, checked."""
+    """The validated messages of one frame from a peer."""
 
     peer: NodeId
     messages: list[Message]
 
 
 class ClientOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A client's link is greeted.
+    """A client connection has completed its handshake.
 
-    Parameters
-    ----------
-    client: the link's number, never used again.
-    name: whose certificate the client holds, like ``client/shop-1``; empty if that is not proved.
-    roles: what it may do.
+    Attributes:
+        client: The connection's number, which is never reused.
+        name: The identity in the client's certificate, such as ``client/shop-1``; empty if it is unauthenticated.
+        roles: The client's permissions.
     """
 
     client: int
@@ -114,24 +117,24 @@ class ClientOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=T
 
 
 class ClientClosed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A client's link is gone."""
+    """A client connection has closed."""
 
     client: int
 
 
 class ClientMessages(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """What one frame of a client holds, checked."""
+    """The validated messages of one frame from a client."""
 
     client: int
     messages: list[ClientMessage]
 
 
 class ClientsLookedAt(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """It is time to let go of clients that have been silent for too long."""
+    """The periodic timer for disconnecting idle clients has fired."""
 
 
 class LinkDrained(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A client's link has taken all that was kept for it: there may be more to say."""
+    """A client connection's write buffer has drained, so more replies can be sent."""
 
     client: int
 
@@ -143,19 +146,19 @@ class Written(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
 
 
 class Compacted(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """Slots up to ``through`` have left the log."""
+    """The slots up to ``through`` have been removed from the log."""
 
     through: Slot
 
 
 class FloorInstalled(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The log begins above ``through``, durably: the end of an install."""
+    """The log's compaction point is durably at ``through``, which completes a snapshot installation."""
 
     through: Slot
 
 
 class SlotsRead(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """Old slots for a peer; none if the first one can't be read."""
+    """Slots have been read for a peer's catch-up. The list is empty if the first slot is unreadable."""
 
     target: NodeId
     slots: list[AcceptedSlot]
@@ -168,13 +171,13 @@ class SlotDamaged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tr
 
 
 class LogFull(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The log's disk has room for nothing new, or has it again."""
+    """The log has run out of space, or has space again."""
 
     is_full: bool
 
 
 class StateJobDone(msgspec.Struct, frozen=True):
-    """The state's thread has finished a job: with a result, or with an error."""
+    """A job on the state store has finished, with a result or an error."""
 
     job: Job
     result: Any
@@ -182,11 +185,11 @@ class StateJobDone(msgspec.Struct, frozen=True):
 
 
 class HandOver(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The node is to stop: somebody else should lead."""
+    """The node is shutting down and should transfer leadership."""
 
 
 class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """Somebody asks for other members; see ``Replica.change_members``."""
+    """A request to change the membership; see ``Replica.change_members``."""
 
     voters: tuple[NodeId, ...]
     learners: tuple[NodeId, ...]
@@ -195,11 +198,11 @@ class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class SlotAwaited(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """This program is to read the state itself: the turn that ends the slot under way begins no other."""
+    """The embedding program wants to read the state, so the driver should finish the current slot and pause."""
 
 
 class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The node is about to stop: nothing more is applied, and what is applied becomes durable."""
+    """The node is shutting down: the driver should stop applying new slots and flush the state."""
 
 
 Event = (

@@ -1,7 +1,4 @@
-"""What can be done with the state's disk: each job is a value that knows how to ``perform`` itself on a store.
-
-Never: decide which comes next (``state_jobs`` does).
-"""
+"""The background jobs on the state store. Each is a value with a ``perform`` method; ``state_jobs`` schedules them."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from .client_link import ClientLink
 
 
 class SendPiece(msgspec.Struct, frozen=True, gc=False):
-    """As ``SendChunk``, to a client that saves the state."""
+    """A backup client's request for a snapshot chunk. ``SendChunk`` is the equivalent for a peer."""
 
     target: ClientLink
     snapshot: bytes
@@ -27,14 +24,14 @@ class SendPiece(msgspec.Struct, frozen=True, gc=False):
 Asked = SendChunk | SendPiece
 
 
-def asker_name(target: NodeId | ClientLink) -> str:
-    """For people."""
+def requester_name(target: NodeId | ClientLink) -> str:
+    """Return the requester's node name or client address, for logs."""
     return node_name(target) if isinstance(target, int) else target.peer_address
 
 
 @attrs.frozen
 class Flush:
-    """Make what was set aside durable."""
+    """Write the changes that ``begin_flush`` collected to disk, durably."""
 
     def perform(self, store: StateStore) -> None:
         store.flush()
@@ -42,7 +39,7 @@ class Flush:
 
 @attrs.frozen
 class Scrub:
-    """Verify some rows; returns where the next scrub begins, and what is damaged."""
+    """Verify a batch of rows, and return the cursor for the next scrub and any corruption found."""
 
     place: bytes
 
@@ -52,7 +49,7 @@ class Scrub:
 
 @attrs.frozen
 class OpenSnapshot:
-    """For whoever asked."""
+    """Open a snapshot of the state to serve a chunk request."""
 
     asked: Asked
 
@@ -62,7 +59,7 @@ class OpenSnapshot:
 
 @attrs.frozen
 class ReadChunk:
-    """Bytes of an open snapshot, and whether they are the last."""
+    """Read a chunk of an open snapshot, and return its data and whether it is the last chunk."""
 
     snapshot: StateSnapshot
     target: NodeId | ClientLink
@@ -75,7 +72,7 @@ class ReadChunk:
 
 @attrs.frozen
 class BeginInstall:
-    """A place for a snapshot; returns how much of it is durably here."""
+    """Start or resume receiving a snapshot, and return how many of its bytes are already durable."""
 
     chunk: ReceivedChunk
 
@@ -94,7 +91,7 @@ class StoreChunk:
 
 @attrs.frozen
 class PrepareInstall:
-    """The slow part of an install: check what was received, and make it durable."""
+    """Verify a received snapshot and make it durable. This is the slow part of an installation."""
 
     chunk: ReceivedChunk
 

@@ -1,8 +1,6 @@
-"""What the driver asks of the world around it. What takes time is answered by an event (``events``).
+"""The driver's output ports. A slow operation returns immediately and reports its result as an event.
 
-Production has threads, sockets and disks behind these; the simulator has weather.
-
-Never: decide anything.
+Production implements the ports with threads, sockets and disks, and the simulator with fault-injecting models.
 """
 
 from __future__ import annotations
@@ -23,66 +21,66 @@ from .jobs import Job
 
 
 class LogPort(Protocol):
-    """The log, as the driver sees it. What takes time is answered by an event."""
+    """The driver's interface to the durable log."""
 
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
-        """Make a turn's write durable, after those before it: ``Written``, unless it is durable already (True).
+        """Write to the log, in order. Return True if the write is already durable; otherwise ``Written`` follows.
 
-        ``may_wait``: this node has nothing better to do than to wait for a fast disk.
+        With ``may_wait`` the node has no other work, so the port may block on a fast disk.
         """
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """Slots to apply or to show to a client, at once. Raises ``Damaged``."""
+        """Read slots synchronously, to apply them or send them to a client. Raise ``Damaged`` on corruption."""
 
     def read_for_peer(self, asked: ReadSlots) -> None:
-        """``SlotsRead``, and before it ``SlotDamaged`` where the first one is."""
+        """Read slots for a peer's catch-up. ``SlotsRead`` follows, after ``SlotDamaged`` if the first is corrupt."""
 
     def compact(self, through: Slot) -> None:
-        """Slots up to ``through`` may go, but for those that are retained: ``Compacted``."""
+        """Remove the slots up to ``through``, except for the retained tail. ``Compacted`` follows."""
 
     def is_short(self) -> bool:
-        """Whether there is so little room that slots which peers alone need should go."""
+        """Return whether space is so short that slots which only peers need should be compacted."""
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Drop everything up to ``through`` and remember it as the floor: ``FloorInstalled``."""
+        """Drop all slots up to ``through`` and store it as the compaction point. ``FloorInstalled`` follows."""
 
     def abstain(self, reason: str) -> None:
         """Record durably that no process that starts from this log may vote."""
 
 
 class StatePort(Protocol):
-    """Whoever performs jobs on the state's disk."""
+    """The driver's interface for running background jobs on the state store."""
 
     def perform(self, job: Job) -> None:
-        """``StateJobDone``; one job at a time is asked for."""
+        """Start a job. ``StateJobDone`` follows, and the driver starts no other job until then."""
 
 
 class PeerPort(Protocol):
-    """Links to the peers."""
+    """The driver's interface to the peer connections."""
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
-        """All messages of a turn to one peer; a peer that is away gets nothing."""
+        """Send messages to a peer as one frame. They are dropped if the peer is not connected."""
 
     def bytes_received(self, peer: NodeId) -> int:
-        """What has come over the link to this peer so far, whole messages or not; -1 if there is no link."""
+        """Return the bytes received on the peer's connection, including partial frames, or -1 if there is none."""
 
     def reset(self, peer: NodeId) -> None:
-        """Close the link to this peer, whatever the other end says or does: ``PeerClosed``. It is made anew."""
+        """Close the peer's connection without waiting for the peer. ``PeerClosed`` follows, then a reconnect."""
 
-    def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        """Keep links to these from here on. To others none is begun; one that stands lasts until an end closes it."""
+    def follow(self, routes: Mapping[NodeId, Route]) -> None:
+        """Maintain connections to these peers. Others are no longer dialed, but their connections stay open."""
 
 
 class ClientPort(Protocol):
-    """Links of clients."""
+    """The driver's interface to the client connections."""
 
     def find(self, client: int) -> ClientLink | None:
-        """The link of this number, if it is open."""
+        """Return the open connection with this number, or None."""
 
 
 @attrs.frozen(kw_only=True)
 class Ports:
-    """All of them."""
+    """All of the driver's output ports."""
 
     log: LogPort
     state: StatePort

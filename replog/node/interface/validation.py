@@ -1,9 +1,8 @@
-"""What the other end of a link may say, beyond what the types of the messages check when they are decoded.
+"""Validate incoming messages beyond the type checks of decoding.
 
-Decoding refuses every number that the log's records can't hold (see ``paxos.ballot``). Here are the rules over several
-fields, over who sends a message and over where this node stands: a message that breaks one ends its link, before the
-core or ``clients`` hears of it. They are few and cheap, since they are looked at for each message, before it is known
-what its sender may ask: a rule that costs more has its place behind the role.
+Decoding rejects numbers that log records cannot hold (see ``paxos.ballot``). This module checks rules that involve
+several fields, the sender or this node's promise. An invalid message closes its connection before the driver sees it.
+The checks run on every message before authorization, so they must be cheap.
 """
 
 from __future__ import annotations
@@ -36,21 +35,23 @@ from replog.wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, Clien
 from replog.wire.codec import FrameError
 
 ROUNDS_AHEAD_MAX: Final = 2**32
-"""No cluster begins so many ballots while one of its nodes looks away. A ballot further on is a mistake, and following
-it would use the rounds up: there must always be one above. In a later era, whose ballots are not followed before its
-membership is learned, as many from its beginning on; and half of an era's rounds are never used."""
+"""How many rounds a ballot may be ahead of this node's promise. No real cluster gets further ahead of one node, and
+adopting such a ballot could exhaust the rounds. In a later era the limit counts from that era's first round. The upper
+half of each era's rounds is never used.
+"""
 SLOTS_AHEAD_MAX: Final = 2**16
-"""Of what is accepted beyond what is chosen; far above ``accept_ahead_slots_max``, which differs between nodes."""
+"""How far an accepted slot may be ahead of the chosen ones. Far above any node's ``accept_ahead_slots_max``."""
 TIME_MS_MAX: Final = 2**48
-"""Of a wall clock, milliseconds since the Unix epoch: some thousand years from now."""
+"""The largest valid wall-clock time, in milliseconds since the Unix epoch: thousands of years from now."""
 ID_MAX: Final = 2**64 - 1
 DESCRIBED_MAX: Final = 16 * MEMBERS_MAX
-"""Members that the changes in one frame describe: looking at one takes long, and a client asks for one change at a
-time."""
+"""The maximum number of members described by all membership changes in one frame. Validating each one is slow, and a
+normal client requests one change at a time.
+"""
 
 
 def check_client_messages(messages: Iterable[ClientMessage]) -> None:
-    """Raises ``FrameError`` at a frame that can't be answered, or would take too long."""
+    """Raise ``FrameError`` if a client's frame cannot be answered or would take too long to process."""
     described = 0
     for message in messages:
         if type(message) is Query:
@@ -58,41 +59,42 @@ def check_client_messages(messages: Iterable[ClientMessage]) -> None:
         elif type(message) is ChangeMembersRequest:
             described += len(message.described)
     if described > DESCRIBED_MAX:
-        raise FrameError(f"a frame describes {described:,} members, and {DESCRIBED_MAX:,} are taken at a time")
+        raise FrameError(f"a frame describes {described:,} members; the limit is {DESCRIBED_MAX:,}")
 
 
 def check_query(query: Query) -> None:
-    """Raises ``FrameError`` at a read that can't be answered."""
+    """Raise ``FrameError`` if the query's request ids overflow 64 bits."""
     if query.first_id > ID_MAX - len(query.requests):
-        raise FrameError("the ids of a read do not fit 64 bits, so it can't be answered")
+        raise FrameError("the request ids of a query do not fit 64 bits")
 
 
 class BallotBound:
-    """Up to which round a ballot is believed: ``ROUNDS_AHEAD_MAX`` above this node's own promise.
+    """Rejects ballots that are more than ``ROUNDS_AHEAD_MAX`` rounds above this node's promise.
 
-    One mistaken ballot that another member has followed takes the cluster as far at once, and then this node is behind
-    all of them. So where a quorum of the others speaks of such rounds, theirs count, too.
+    If the other members have adopted one erroneous high ballot, this node would reject all of them. So the bound also
+    rises to any round that a quorum of voters has reported.
     """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._heard: dict[NodeId, int] = {}
-        """The highest round that each member spoke of beyond what was believed."""
+        """The highest out-of-bounds round that each member has sent."""
         self._agreed = 0
         self._round_max = (BALLOT_ZERO, _round_max(BALLOT_ZERO, 0))
-        """At which promise it was worked out last; it only grows with what is agreed."""
+        """A cache of the round limit, with the promise that it was computed for. A higher agreed round only raises it.
+        """
 
     def check(self, sender: NodeId, messages: Sequence[Message]) -> None:
-        """Raises what ``check_peer_messages`` raises."""
+        """Raise ``FrameError`` if any of the peer's messages is invalid."""
         promise = self._replica.promise
         if promise is not self._round_max[0]:
             self._round_max = (promise, _round_max(promise, self._agreed))
         for message in messages:
             if not _is_possible(message, sender, self._round_max[1]):
-                self._look_closer(sender, messages, promise)
+                self._check_with_quorum(sender, messages, promise)
                 return
 
-    def _look_closer(self, sender: NodeId, messages: Sequence[Message], promise: Ballot) -> None:
+    def _check_with_quorum(self, sender: NodeId, messages: Sequence[Message], promise: Ballot) -> None:
         try:
             check_peer_messages(sender, messages, promise, self._agreed)
         except FrameError:
@@ -106,14 +108,16 @@ class BallotBound:
 
 
 def check_peer_messages(sender: NodeId, messages: Iterable[Message], promise: Ballot, agreed: int = 0) -> None:
-    """Raises ``FrameError`` at a message that ``sender`` can't have meant, while this node stands at ``promise``.
+    """Raise ``FrameError`` if a correct ``sender`` could not have sent one of the messages.
 
-    ``agreed``: a round that a quorum of the others has come to.
+    Args:
+        promise: This node's current promise.
+        agreed: A round that a quorum of the other voters has reached.
     """
     round_max = _round_max(promise, agreed)
     for message in messages:
         if not _is_possible(message, sender, round_max) and not _is_of_later_era(message, sender, promise):
-            raise FrameError(f"a {type(message).__name__} that can't be meant")
+            raise FrameError(f"invalid {type(message).__name__} message: its ballot, slot or time is out of range")
 
 
 def _round_max(promise: Ballot, agreed: int) -> int:
@@ -121,16 +125,16 @@ def _round_max(promise: Ballot, agreed: int) -> int:
 
 
 def _is_of_later_era(message: Message, sender: NodeId, promise: Ballot) -> bool:
-    told = _ballot_of(message)
+    ballot = _ballot_of(message)
     return (
-        told.era > promise.era
-        and told.round % ERA_ROUNDS <= ROUNDS_AHEAD_MAX
-        and _is_possible(message, sender, told.round)
+        ballot.era > promise.era
+        and ballot.round % ERA_ROUNDS <= ROUNDS_AHEAD_MAX
+        and _is_possible(message, sender, ballot.round)
     )
 
 
 def _ballot_of(message: Message) -> Ballot:
-    """The highest ballot that it speaks of in its own name."""
+    """Return the highest ballot that the message's sender holds or has promised."""
     match message:
         case HeartbeatReply() | Nack():
             return message.promise
@@ -145,24 +149,24 @@ def _ballot_of(message: Message) -> Ballot:
 def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
     match message:
         case Accept():
-            return _is_of(sender, message.ballot, round_max) and message.slot > BEFORE_LOG
+            return _is_own_ballot(sender, message.ballot, round_max) and message.slot > BEFORE_LOG
         case Accepted():
             return message.ballot.round <= round_max and BEFORE_LOG < message.first_slot <= message.last_slot
         case Heartbeat():
-            return message.ballot == BALLOT_ZERO or _is_of(sender, message.ballot, round_max)
+            return message.ballot == BALLOT_ZERO or _is_own_ballot(sender, message.ballot, round_max)
         case HeartbeatReply():
             return message.promise.round <= round_max and 0 <= message.time_ms < TIME_MS_MAX
         case Confirm() | TransferLeadership():
-            return _is_of(sender, message.ballot, round_max)
+            return _is_own_ballot(sender, message.ballot, round_max)
         case Confirmed():
             return message.ballot.round <= round_max
         case Prepare():
-            return _is_of(sender, message.ballot, round_max) and message.from_slot > BEFORE_LOG
+            return _is_own_ballot(sender, message.ballot, round_max) and message.from_slot > BEFORE_LOG
         case Nack():
             return message.ballot < message.promise and message.promise.round <= round_max
         case Promise():
             is_possible = message.ballot.round <= round_max and 0 <= message.time_ms < TIME_MS_MAX
-            return is_possible and _is_whole(message)
+            return is_possible and _is_valid_promise(message)
         case LearnRequest():
             return BEFORE_LOG < message.from_slot <= message.through
         case Learn():
@@ -175,13 +179,13 @@ def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
             assert_never(message)
 
 
-def _is_of(sender: NodeId, ballot: Ballot, round_max: int) -> bool:
-    """Only a ballot's own proposer asks anything in its name."""
+def _is_own_ballot(sender: NodeId, ballot: Ballot, round_max: int) -> bool:
+    """Return whether the ballot is in range and belongs to the sender. Only its proposer may use a ballot."""
     return ballot.node == sender and 0 < ballot.round <= round_max
 
 
-def _is_whole(promise: Promise) -> bool:
-    """A piece of those it counts, with acceptances that can have been made above what it says is chosen (P3)."""
+def _is_valid_promise(promise: Promise) -> bool:
+    """Return whether a Promise part has a valid index and only plausible entries above its chosen prefix (P3)."""
     first, last = promise.chosen_through + 1, promise.chosen_through + SLOTS_AHEAD_MAX
     return promise.piece < promise.piece_count <= SLOTS_AHEAD_MAX and all(
         first <= record.slot <= last and record.ballot <= promise.ballot for record in promise.accepted

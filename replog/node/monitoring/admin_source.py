@@ -1,6 +1,6 @@
-"""What a node shows of itself to whoever asks: over the links of clients, and to its admin listener.
+"""Serve a node's status, history and debug data to clients and to the admin HTTP listener.
 
-Never: show what a command, an answer or the state holds.
+The output never includes the contents of commands, replies or the state.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from .prometheus import exposition
 from .status import heard
 
 AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
-"""Asks all nodes behind some addresses; returns what JSON has."""
+"""Queries the nodes at the given addresses, and returns a JSON-serializable result."""
 
 
 def told(node: Observed, part: str) -> bytes:
-    """The answer to a ``StatusRequest`` for ``part``, as JSON."""
+    """Return the JSON reply to a ``StatusRequest`` for ``part``."""
     match part:
         case "history":
-            return _json(node.pulse.history())
+            return _json(node.sampler.history())
         case "debug":
             return _json(_debug(node))
         case "memory":
@@ -38,19 +38,19 @@ def told(node: Observed, part: str) -> bytes:
 
 
 def _debug(node: Observed) -> dict[str, Any]:
-    """Everything that helps whoever looks for a cause, and no contents."""
+    """Return the node's diagnostics for a debug bundle, without any application data."""
     return {
         "status": json.loads(encode_status(node.status())),
         "settings": attrs.asdict(node.config),
         "events": [attrs.asdict(event) for event in node.log.newest()],
         "metrics": metrics(node),
-        "activity": node.pulse.history(),
-        "driver_events": node.pulse.driver_events(),
+        "activity": node.sampler.history(),
+        "driver_events": node.sampler.driver_events(),
     }
 
 
 def metrics(node: Observed) -> str:
-    """As Prometheus reads them."""
+    """Return the node's metrics in the Prometheus text format."""
     return exposition(families(node))
 
 
@@ -59,11 +59,10 @@ def _json(value: object) -> bytes:
 
 
 class AdminSource:
-    """What the admin listener shows; satisfies ``admin.listener.Source``.
+    """Provides the data for the admin HTTP listener. Implements ``admin_http.listener.Source``.
 
-    Parameters
-    ----------
-    ask_all, ask_history: what ``/status.json`` and ``/history.json`` say, asked of every member by way of its address.
+    Args:
+        ask_all, ask_history: Query all members for ``/status.json`` and ``/history.json``.
     """
 
     def __init__(self, node: Observed, ask_all: AskAll, ask_history: AskAll) -> None:
@@ -81,13 +80,13 @@ class AdminSource:
         return ready_checks(self._node, is_strict=is_strict)
 
     async def status(self) -> bytes:
-        return await self._asked(self._ask_all)
+        return await self._query_members(self._ask_all)
 
     async def history(self) -> bytes:
-        return await self._asked(self._ask_history)
+        return await self._query_members(self._ask_history)
 
-    async def _asked(self, ask: AskAll) -> bytes:
+    async def _query_members(self, ask: AskAll) -> bytes:
         node = self._node
-        addresses = node.driver.following.reach.addresses
+        addresses = node.driver.peer_handler.address_book.addresses
         own = [node.address, *(address for member, address in addresses.items() if member != node.node)]
         return _json({"schema": 1, "asked": node_name(node.node), **await ask([address for address in own if address])})

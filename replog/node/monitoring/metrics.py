@@ -1,9 +1,7 @@
-"""Every metric of a node, in one table: what it is called, what it means, and where it is read.
+"""The table of a node's metrics: the name, help text and source of each.
 
-The table makes what ``/metrics`` says and ``docs/METRICS.md``. What is read here is counted anyway, by whoever does the
-work, in plain numbers; reading takes the same time however many sessions, keys and slots there are.
-
-Never: count anything.
+Both ``/metrics`` and ``docs/METRICS.md`` are generated from this table. It only reads counters that other modules
+maintain, so a scrape takes the same time for any number of sessions, keys and slots.
 """
 
 from __future__ import annotations
@@ -32,30 +30,30 @@ from .sampler import Sampler
 from .status import RELEASE, answer_times, slots_behind
 
 WATCHED_EVENTS: Final = ("slot_damaged", "damage_repaired", "stepped_down", "disk_stalled", "turn_took_long")
-"""Told from the beginning: of a counter that is not there before it is 1, no increase is ever seen."""
+"""Events whose counters are exported from 0, because Prometheus misses the first increase of a new series."""
 UNITS: Final = ("seconds", "bytes", "slot", "slots")
 _Value = TypeVar("_Value", bound=float)
 
 
 class Look:
-    """A node at one moment; what is asked for more than once is asked once."""
+    """The inputs of one scrape. Values that several metrics use are read only once."""
 
     def __init__(self, node: Observed) -> None:
         self.node: NodeId = node.node
         self.driver: Driver = node.driver
         self.replica: Replica = node.replica
         self.applier: Applier = node.applier
-        self.counted: Mapping[str, int] = node.driver.applying.counts()
+        self.counted: Mapping[str, int] = node.driver.apply_queue.counts()
         self.core: ReplicaStatistics = node.replica.statistics()
         self.log: WriterStatistics = node.log_port.statistics()
         self.events: dict[str, int] = dict(node.log.counts)
-        self.told_ms: Mapping[str, int] = node.log.last_ms
+        self.event_times_ms: Mapping[str, int] = node.log.last_ms
         self.links: Mapping[str, int] = dict(node.transport.counts)
         self.peer_links: Mapping[NodeId, Link] = node.transport.peer_links
         self.bytes_max: int | None = node.config.log.bytes_max
-        self.links_open: int = len(node.transport.places)
+        self.links_open: int = len(node.transport.limiter)
         self.credentials: Credentials | None = node.transport.trust.credentials
-        self.pulse: Sampler = node.pulse
+        self.sampler: Sampler = node.sampler
         self.uptime_s: float = node.uptime_s
         self.turns_s: float = node.long_turns.total_s
         self.storage_bytes: Mapping[str, int] = {
@@ -66,12 +64,11 @@ class Look:
 
 @attrs.frozen
 class Metric:
-    """One row of the table.
+    """The definition of one metric.
 
-    Parameters
-    ----------
-    name: its unit stands last; behind it ``_total``, if it counts.
-    read: a number, or several by the value of ``label``.
+    Attributes:
+        name: The metric's name. It ends with the unit, followed by ``_total`` for a counter.
+        read: Returns the value, or a mapping from each value of ``label`` to a value.
     """
 
     name: str
@@ -86,12 +83,12 @@ class Metric:
 
     @property
     def unit(self) -> str:
-        """Empty: it counts things."""
+        """The unit in the metric's name; empty for a plain count."""
         last = self.name.removesuffix("_total").rpartition("_")[2]
         return last if last in UNITS else ""
 
     def family(self, look: Look) -> Family:
-        """With what it is now."""
+        """Return the metric with its current values."""
         found = self.read(look)
         return Family(
             self.name, self.kind, self.meaning, self.label, found if isinstance(found, Mapping) else {"": found}
@@ -99,7 +96,7 @@ class Metric:
 
 
 def families(node: Observed) -> Iterator[Family]:
-    """All metrics of a node as they are now."""
+    """Return all of a node's metrics with their current values."""
     look = Look(node)
     return (metric.family(look) for metric in METRICS)
 
@@ -119,18 +116,21 @@ def _connected(look: Look) -> dict[str, One]:
 
 
 def _submissions(look: Look) -> dict[str, One]:
-    serving = look.driver.serving
-    refused = dict.fromkeys([refusal.value for refusal in Refusal], 0) | serving.refusals
-    return {"taken": serving.submissions - serving.refusals.total(), **refused}
+    dispatcher = look.driver.dispatcher
+    refused = dict.fromkeys([refusal.value for refusal in Refusal], 0) | dispatcher.refusals
+    return {"taken": dispatcher.submissions - dispatcher.refusals.total(), **refused}
 
 
 def _log_age_s(look: Look) -> dict[str, One]:
-    begins_ms = look.pulse.log_begins_ms
+    begins_ms = look.sampler.log_begins_ms
     return {"": max(0.0, time.time() - begins_ms / 1000)} if begins_ms else {}
 
 
 def _fetched_s(look: Look) -> dict[str, One]:
-    began_ms, ended_ms = look.told_ms.get("state_transfer_began", 0), look.told_ms.get("state_installed", 0)
+    began_ms, ended_ms = (
+        look.event_times_ms.get("state_transfer_began", 0),
+        look.event_times_ms.get("state_installed", 0),
+    )
     return {"": (ended_ms - began_ms) / 1000} if 0 < began_ms <= ended_ms else {}
 
 
@@ -156,272 +156,302 @@ def _resident_bytes(_look: Look) -> dict[str, One]:
 
 
 METRICS: Final = (
-    # who leads
-    Metric("replog_build_info", "1; which release runs.", lambda _look: {RELEASE: 1}, "version"),
-    Metric("replog_uptime_seconds", "Since the node started.", lambda look: look.uptime_s),
-    Metric("replog_is_leader", "1 on the node that leads.", lambda look: int(look.replica.is_leading)),
-    Metric("replog_has_leader", "1 if the node knows who leads.", lambda look: int(bool(look.replica.leader))),
+    # leadership
+    Metric("replog_build_info", "Always 1; the label gives the replog version.", lambda _look: {RELEASE: 1}, "version"),
+    Metric("replog_uptime_seconds", "Time since the node started.", lambda look: look.uptime_s),
+    Metric("replog_is_leader", "1 if the node is the leader.", lambda look: int(look.replica.is_leading)),
+    Metric("replog_has_leader", "1 if the node knows the current leader.", lambda look: int(bool(look.replica.leader))),
     Metric(
         "replog_has_quorum",
-        "1 if the node hears a leader that reaches a quorum, or is one.",
+        "1 if the node is, or is in contact with, a leader that reaches a quorum.",
         lambda look: int(look.replica.is_quorum_heard),
     ),
-    Metric("replog_is_voting", "1 if the node has a vote and uses it.", lambda look: int(look.replica.is_voting)),
+    Metric("replog_is_voting", "1 if the node is a voter and is voting.", lambda look: int(look.replica.is_voting)),
     Metric(
         "replog_is_abstaining",
-        "1 if the node has a vote and does not use it, because it can't trust its disk.",
+        "1 if the node is a voter but has stopped voting because it cannot trust its disk.",
         lambda look: int(look.replica.membership.is_voter(look.node) and not look.replica.is_voting),
     ),
     Metric(
-        "replog_ballots_started_total", "How often the node stood for election.", lambda look: look.core.ballots_begun
+        "replog_ballots_started_total", "Elections that the node has started.", lambda look: look.core.ballots_begun
     ),
-    Metric("replog_ballots_won_total", "How often it came to lead.", lambda look: look.core.times_leader),
+    Metric("replog_ballots_won_total", "Elections that the node has won.", lambda look: look.core.times_leader),
     Metric(
         "replog_leader_changes_total",
-        "How often the node came to follow another leader, or itself.",
+        "Leader changes that the node has seen, including to itself.",
         lambda look: look.events.get("leader_changed", 0),
     ),
-    Metric("replog_members", "Members, by role, as the node's log says it.", _members, "role"),
-    Metric("replog_membership_version", "Counts the changes of members.", lambda look: look.replica.membership.version),
+    Metric("replog_members", "Members in the node's current membership, by role.", _members, "role"),
+    Metric(
+        "replog_membership_version",
+        "The membership version, which each change increments.",
+        lambda look: look.replica.membership.version,
+    ),
     # the log
     Metric(
         "replog_chosen_slot",
-        "The last slot that the node knows to be chosen, with all before it.",
+        "The slot up to which the node knows the log to be committed.",
         lambda look: look.replica.chosen_through,
     ),
     Metric(
         "replog_applied_slot",
-        "The last slot that its state machine has run.",
+        "The last slot that the node's state machine has applied.",
         lambda look: look.applier.applied_through,
     ),
     Metric(
         "replog_durable_state_slot",
-        "The state on its disk is at least this new.",
+        "The slot up to which the node's state is flushed to disk.",
         lambda look: look.applier.durable_through,
     ),
     Metric(
         "replog_first_log_slot",
-        "The first slot that is still in its log: a peer that lacks an earlier one needs the whole state.",
+        "The first slot still in the log. A peer that needs an earlier one must install a snapshot.",
         lambda look: look.replica.compacted_through + 1,
     ),
     Metric(
         "replog_log_oldest_age_seconds",
-        "How old the first commands are that are still in its log: a peer that was away for longer needs the state.",
+        "Age of the oldest commands in the log. A peer that was offline for longer must install a snapshot.",
         _log_age_s,
     ),
     Metric(
         "replog_state_fetch_seconds",
-        "How long it took the last time that it fetched the whole state of a peer.",
+        "Duration of the node's most recent snapshot download from a peer.",
         _fetched_s,
     ),
     Metric(
         "replog_apply_behind_seconds",
-        "For how long slots that are chosen have waited to be applied.",
-        lambda look: look.pulse.behind_s,
+        "How long committed slots have been waiting to be applied.",
+        lambda look: look.sampler.behind_s,
     ),
-    Metric("replog_window_slots", "Proposed by this node and not chosen yet.", lambda look: look.core.slots_in_flight),
+    Metric(
+        "replog_window_slots",
+        "Slots that this node has proposed and that are not committed yet.",
+        lambda look: look.core.slots_in_flight,
+    ),
     Metric(
         "replog_oldest_proposal_seconds",
-        "For how long the oldest slot that this node has proposed has waited to be chosen; 0: none does.",
+        "How long this node's oldest uncommitted proposal has been waiting; 0 if there is none.",
         lambda look: look.driver.times.oldest_proposal_s,
     ),
-    Metric("replog_queue_submissions", "Submissions that wait for a slot.", lambda look: look.core.submissions_waiting),
-    Metric("replog_queue_bytes", "Their size.", _queue_bytes),
+    Metric(
+        "replog_queue_submissions", "Submissions waiting to be proposed.", lambda look: look.core.submissions_waiting
+    ),
+    Metric("replog_queue_bytes", "Total size of the submissions waiting to be proposed.", _queue_bytes),
     Metric(
         "replog_batches_held_total",
-        "Batches that waited a moment for what was on its way, as `hold_s` says.",
+        "Batches that were delayed by up to `hold_s` to collect more commands.",
         lambda look: look.core.batches_held,
     ),
     # peers
     Metric("replog_peer_connected", "1 if the peer answers this node's heartbeats.", _connected, "node"),
     Metric(
         "replog_peer_answer_seconds",
-        "How long a peer took to answer the newest heartbeat: the network, and its event loop.",
+        "Round-trip time of the latest heartbeat to the peer, including the peer's event-loop delay.",
         lambda look: _by_node(answer_times(look.replica)),
         "node",
     ),
     Metric(
         "replog_peer_lag_slots",
-        "Slots that this node knows to be chosen and the peer has not applied, as it last said.",
+        "Committed slots that the peer had not applied at its last report.",
         lambda look: _by_node(slots_behind(look.replica)),
         "node",
     ),
     Metric(
         "replog_peer_sent_bytes_total",
-        "Sent to a peer over the link that stands.",
+        "Bytes sent to the peer on the current connection.",
         lambda look: _by_node({peer: link.bytes_sent for peer, link in look.peer_links.items()}),
         "node",
     ),
     Metric(
         "replog_peer_received_bytes_total",
-        "Received from a peer over the link that stands.",
+        "Bytes received from the peer on the current connection.",
         lambda look: _by_node({peer: link.bytes_received for peer, link in look.peer_links.items()}),
         "node",
     ),
     # commands and reads
     Metric(
         "replog_submissions_total",
-        "Submissions of clients, each of one command or more: taken, or refused and why.",
+        "Client submissions of one or more commands, by outcome: taken, or the reason for the refusal.",
         _submissions,
         "outcome",
     ),
     Metric(
         "replog_commands_applied_total",
-        "Commands that the state machine has run.",
+        "Commands that the state machine has applied.",
         lambda look: look.counted["commands_applied"],
     ),
     Metric(
         "replog_commands_failed_total",
-        "Those of them that raised, their writes undone.",
+        "Applied commands that raised an exception and had their writes rolled back.",
         lambda look: look.counted["commands_failed"],
     ),
     Metric(
         "replog_commands_repeated_total",
-        "Commands that came again and were answered from their session.",
+        "Duplicate commands that were answered from their session's cached replies.",
         lambda look: look.counted["commands_repeated"],
     ),
     Metric(
         "replog_command_seconds",
-        "From a command's arrival at the leader until it was applied there; one value a slot, its first command's.",
+        "Time from a command's arrival at the leader until it is applied there, for each slot's first command.",
         lambda look: look.driver.times.whole.quantiles(),
         is_histogram=True,
     ),
     Metric(
         "replog_stage_seconds",
-        "The parts of that: waiting for a slot, the leader's own disk, the missing votes, the state machine.",
+        "Command latency by stage: queueing, the leader's log write, waiting for a quorum, and applying.",
         lambda look: {stage: times.quantiles() for stage, times in look.driver.times.stages.items()},
         "stage",
         is_histogram=True,
     ),
     Metric(
         "replog_reads_total",
-        "Queries that were taken; one that is refused is asked again, mostly of another node.",
-        lambda look: {"linearizable": look.driver.serving.reads, "stale": look.driver.serving.reads_stale},
+        "Accepted queries, by consistency level. Refused queries are not counted; clients retry them.",
+        lambda look: {"linearizable": look.driver.dispatcher.reads, "stale": look.driver.dispatcher.reads_stale},
         "consistency",
     ),
     Metric(
         "replog_read_confirm_seconds",
-        "From a linearizable read's arrival at the leader until a quorum had said that it leads still.",
+        "Time from a linearizable read's arrival at the leader until a quorum confirms its leadership.",
         lambda look: look.driver.clients.reads.confirming_us.quantiles(),
         is_histogram=True,
     ),
-    Metric("replog_sessions", "Sessions of clients that the log remembers.", lambda look: look.applier.sessions_open),
+    Metric("replog_sessions", "Open client sessions in the replicated state.", lambda look: look.applier.sessions_open),
     Metric(
         "replog_sessions_expired_total",
-        "Those that it let go of because their clients had said nothing for too long.",
+        "Sessions that expired because their clients were inactive for too long.",
         lambda look: look.counted["sessions_expired"],
     ),
     # disks
     Metric(
         "replog_log_commit_seconds",
-        "How long the disk takes to make a group of writes durable.",
+        "Duration of a group commit to the log, including the fsync.",
         lambda look: look.log.latencies_us,
         is_histogram=True,
     ),
     Metric(
         "replog_oldest_write_seconds",
-        "For how long the oldest write of its log has been under way; 0: none is.",
+        "How long the oldest pending log write has been in flight; 0 if there is none.",
         lambda look: look.replica.oldest_write_age_s(trio.current_time()),
     ),
     Metric("replog_log_records_total", "Slots written to the log.", lambda look: look.log.records),
-    Metric("replog_log_record_bytes_total", "Their values.", lambda look: look.log.record_bytes),
+    Metric(
+        "replog_log_record_bytes_total", "Bytes of slot values written to the log.", lambda look: look.log.record_bytes
+    ),
     Metric(
         "replog_log_waits_for_space_total",
-        "How often a write found the disk full and waited.",
+        "Log writes that had to wait because the disk was full.",
         lambda look: look.log.waits_for_space,
     ),
-    Metric(
-        "replog_state_flushes_total", "How often the state was made durable.", lambda look: look.driver.jobs.flushes
-    ),
+    Metric("replog_state_flushes_total", "Flushes of the state to disk.", lambda look: look.driver.jobs.flushes),
     Metric(
         "replog_snapshot_chunks_total",
-        "Pieces of the state, sent to peers that are too far behind for the log, or received.",
+        "Snapshot chunks sent or received, by direction.",
         lambda look: {"sent": look.driver.jobs.chunks_sent, "received": look.driver.jobs.chunks_stored},
         "direction",
     ),
     Metric(
-        "replog_storage_bytes", "What the node's stores take on its disk.", lambda look: look.storage_bytes, "store"
+        "replog_storage_bytes",
+        "Disk space used by each of the node's stores.",
+        lambda look: look.storage_bytes,
+        "store",
     ),
     Metric(
         "replog_storage_free_bytes",
-        "Of that, what was used once and is used again before the file grows. Files never shrink.",
-        lambda look: look.pulse.free_bytes,
+        "Free space inside each store's file, which is reused before the file grows. Files never shrink.",
+        lambda look: look.sampler.free_bytes,
         "store",
     ),
     Metric(
         "replog_storage_limit_bytes",
-        "How large the log may become, if `[log] bytes_max` says so.",
+        "The size limit of the log; absent unless `[log] bytes_max` is set.",
         lambda look: {"": look.bytes_max} if look.bytes_max else {},
     ),
     Metric(
         "replog_disk_free_bytes",
-        "Free on the disk of its log or its state, whichever has less.",
-        lambda look: look.pulse.disk_free_bytes,
+        "Free space on the log's disk or the state's disk, whichever has less.",
+        lambda look: look.sampler.disk_free_bytes,
     ),
-    Metric("replog_disk_size_bytes", "The size of that disk.", lambda look: look.pulse.disk_size_bytes),
+    Metric(
+        "replog_disk_size_bytes",
+        "Total size of the disk that `replog_disk_free_bytes` describes.",
+        lambda look: look.sampler.disk_size_bytes,
+    ),
     Metric(
         "replog_storage_full",
-        "1 while the node refuses new commands for want of room.",
+        "1 while the node rejects new commands because its storage is full.",
         lambda look: int(look.replica.is_storage_full),
     ),
-    # what is kept elsewhere
+    # backups and archives
     Metric(
         "replog_backup_last_success_timestamp_seconds",
-        "When the last good backup was done, as far as the node was told; 0: never.",
+        "Unix time of the last successful backup reported to this node; 0 if there was none.",
         lambda look: look.driver.jobs.backup_time_ms / 1000,
     ),
     Metric(
         "replog_archived_slot",
-        "The last slot that is in an archive; 0: none that it knows of.",
+        "The last slot reported to this node as archived; 0 if there is none.",
         lambda look: look.applier.safe.archived_at(look.applier.applied_through),
     ),
-    # is all well
+    # health
     Metric(
         "replog_state_contradicted",
-        "1 while its state differs from others' and no majority is known to hold it.",
+        "1 while the node's state differs from another node's and no majority is known to agree with it.",
         lambda look: int(look.replica.contradiction is not None),
     ),
     Metric(
         "replog_digest_slot",
-        "Where the node has compared its state with its peers' last.",
+        "The slot of the latest state digest that the node compares with its peers.",
         lambda look: look.applier.checkpoint()[0],
     ),
     Metric(
-        "replog_clock_offset_seconds", "How far its clock is ahead of a quorum's; below 0: behind.", _clock_offset_s
+        "replog_clock_offset_seconds",
+        "How far the node's clock is ahead of a quorum's clocks; negative if it is behind.",
+        _clock_offset_s,
     ),
     Metric(
         "replog_events_total",
-        "Lines of the node's log at `info` and above, by event: OPERATING.md says what each means.",
+        "Log events at level `info` and above, by event name. OPERATING.md describes each event.",
         lambda look: dict.fromkeys(WATCHED_EVENTS, 0) | look.events,
         "event",
     ),
     Metric(
         "replog_links_total",
-        "Links that were refused, dropped or closed, by what happened.",
+        "Connections that were refused, dropped or closed, by cause.",
         lambda look: look.links,
         "what",
     ),
-    Metric("replog_links_open", "Clients and visitors.", lambda look: look.links_open),
+    Metric(
+        "replog_links_open",
+        "Open client connections, including one-shot and pending ones.",
+        lambda look: look.links_open,
+    ),
     Metric(
         "replog_certificate_left_seconds",
-        "Until the node's certificate or its authority expires; absent without TLS.",
+        "Time until the node's certificate or its CA expires; absent without TLS.",
         _certificate_left_s,
     ),
-    Metric("replog_losses_total", "What the process could not keep or tell.", lambda _look: dict(losses), "what"),
+    Metric(
+        "replog_losses_total",
+        "Output that the process had to drop, such as log lines, by kind.",
+        lambda _look: dict(losses),
+        "what",
+    ),
     # the process
     Metric(
         "replog_turn_seconds_total",
-        "Time in which the event loop worked on turns; at a rate near 1 the node has no more to give.",
+        "Time that the event loop spent running the replica. A rate near 1 means that the node is saturated.",
         lambda look: look.turns_s,
     ),
     Metric(
         "replog_event_loop_late_seconds",
-        "How late the event loop was at worst, in the last two seconds.",
-        lambda look: look.pulse.activity.late_ms / 1000,
+        "The largest event-loop delay in the last two seconds.",
+        lambda look: look.sampler.activity.late_ms / 1000,
     ),
     Metric(
-        "process_cpu_seconds_total", "Of the whole process, its threads included.", lambda _look: time.process_time()
+        "process_cpu_seconds_total",
+        "CPU time used by the process, including all threads.",
+        lambda _look: time.process_time(),
     ),
-    Metric("process_resident_memory_bytes", "Memory that the process has.", _resident_bytes),
+    Metric("process_resident_memory_bytes", "Resident memory size of the process.", _resident_bytes),
 )
-"""In the order of the page."""
+"""All metrics, in the order of ``docs/METRICS.md``."""

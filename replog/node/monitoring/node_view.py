@@ -1,36 +1,50 @@
-"""A running node as its reports, metrics and probes see it.
-
-Never: offer a way to change anything.
-"""
+"""The read-only view of a running node that status reports, metrics and health checks use."""
 
 from __future__ import annotations
 
 from typing import Protocol
 
 from replog.apply.applier import Applier
+from replog.node.driver.driver import Driver
 from replog.node.event_log import EventMemory
 from replog.node.runtime.link_handler import LinkHandler
+from replog.node.runtime.log_worker import LogPort
+from replog.node.settings import ReplicaConfig
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId
-from replog.storage.log.interface import Identity
+from replog.paxos.replica import Replica
+from replog.storage.log.interface import Identity, LogStore
+from replog.storage.state.interface import StateStore
 from replog.wire.status import NodeStatus
 
-from .sampler import Measured, Sampler
+from .sampler import Sampler
+from .slow_turns import LongTurns
 
 
-class Observed(Measured, Protocol):
-    """``server.Node``, for whoever only looks."""
+class Observed(Protocol):
+    """The attributes of ``server.Node`` that monitoring reads. Monitoring must not modify them."""
 
     node: NodeId
     identity: Identity
+    config: ReplicaConfig
     address: str
     admin_address: str
     log: EventMemory
-    doors: LinkHandler
+    driver: Driver
+    log_port: LogPort
+    log_store: LogStore
+    state_store: StateStore
+    link_handler: LinkHandler
     transport: Transport
-    pulse: Sampler
+    sampler: Sampler
+    long_turns: LongTurns
 
     @property
+    def replica(self) -> Replica: ...
+
+    @property
+    def applied_through(self) -> int: ...
+
     def applier(self) -> Applier: ...
 
     @property

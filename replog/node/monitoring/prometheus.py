@@ -1,7 +1,4 @@
-"""The text in which Prometheus reads metrics: format 0.0.4.
-
-Never: know what a metric means.
-"""
+"""Render metrics in the Prometheus text exposition format, version 0.0.4."""
 
 from __future__ import annotations
 
@@ -15,17 +12,17 @@ from replog.histogram import Quantiles
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 BOUNDS_US: Final = [bound for power in range(6, 25) for bound in (1 << power, 3 << power - 1)]
-"""Edges of a histogram's buckets: 64 us to 25 s, two for each power of two."""
+"""The histogram bucket bounds: 64 us to 25 s, two per power of two."""
 _BOUNDS: Final = [f"{bound / 1e6:g}" for bound in BOUNDS_US]
 
 Kind = Literal["counter", "gauge", "histogram"]
 One = float | Quantiles
-"""A number; of a histogram all that it holds, in microseconds."""
+"""One metric value: a number, or a histogram in microseconds."""
 
 
 @attrs.frozen
 class Family:
-    """A metric and its values at one moment: by the value of its label, or one under ``""``."""
+    """A metric and its current values, keyed by label value. A metric without a label uses the key ``""``."""
 
     name: str
     kind: Kind
@@ -35,7 +32,7 @@ class Family:
 
 
 def exposition(families: Iterable[Family]) -> str:
-    """All of them, each with what it means."""
+    """Return the metrics as exposition text, each with its HELP and TYPE lines."""
     lines: list[str] = []
     for family in families:
         lines.append(f"# HELP {family.name} {_escaped(family.meaning)}")

@@ -1,4 +1,4 @@
-"""What a node says of itself when it is asked: its position, its health, its counts."""
+"""Build a node's status report: its log position, health, membership and counters."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ _ROLE_NAMES = {
 
 
 REMOVED_SHOWN_MAX = 16
-"""Names of removed nodes in a report, the newest; a cluster that lives long has had many."""
+"""The number of most recently removed nodes listed in a report. A long-lived cluster may have many."""
 
 
 EVENTS_SHOWN = 20
-"""The newest, in a report that may be asked for every second."""
+"""The number of recent log events in a report. It is small because reports may be polled every second."""
 
 
 def _installed_version() -> str:
-    """Of the program; empty in a tree that is not installed."""
+    """Return the installed version of replog, or an empty string in an uninstalled source tree."""
     try:
         return version("replog")
     except PackageNotFoundError:
@@ -45,13 +45,13 @@ def _installed_version() -> str:
 
 
 RELEASE = _installed_version()
-"""Looked up once, at import: in a turn nothing may depend on files that come and go."""
+"""The replog version. It is read at import so that a turn never depends on files that an upgrade may replace."""
 
 
 def report(node: Observed) -> NodeStatus:
-    """The node as it stands."""
+    """Return the node's current status."""
     driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
-    leader, leader_address = driver.leader_address()
+    leader, leader_address = driver.position.leader_address()
     checkpoint_slot, checkpoint_digest = applier.checkpoint()
     is_voter = membership.is_voter(node.node)
     status = NodeStatus(
@@ -72,7 +72,7 @@ def report(node: Observed) -> NodeStatus:
         checkpoint_digest=checkpoint_digest.hex(),
         is_voter=is_voter,
         is_voting=replica.is_voting,
-        is_doubted=bool(driver.following.doubts),
+        is_doubted=bool(driver.peer_handler.suspected_rollbacks),
         is_reformatted=driver.identity_check.is_reformatted,
         awaited_peers=[node_name(peer) for peer in replica.standing.awaited_peers],
         is_storage_full=replica.is_storage_full,
@@ -88,10 +88,10 @@ def report(node: Observed) -> NodeStatus:
         log_time_ahead_ms=replica.log_time_ahead_ms,
         log_bytes=node.log_store.file_bytes,
         state_bytes=node.state_store.file_bytes,
-        disk_free_bytes=node.pulse.disk_free_bytes,
-        disk_size_bytes=node.pulse.disk_size_bytes,
-        sync_p50_ms=node.pulse.sync_ms[0],
-        sync_p99_ms=node.pulse.sync_ms[1],
+        disk_free_bytes=node.sampler.disk_free_bytes,
+        disk_size_bytes=node.sampler.disk_size_bytes,
+        sync_p50_ms=node.sampler.sync_ms[0],
+        sync_p99_ms=node.sampler.sync_ms[1],
         version=RELEASE,
         uptime_s=round(node.uptime_s, 3),
         **_fetched(replica),
@@ -104,12 +104,12 @@ def report(node: Observed) -> NodeStatus:
         counters=_counters(node),
         leader_since_ms=node.log.last_ms.get("leader_changed", 0) if leader else 0,
         admin_address=node.admin_address,
-        activity=node.pulse.activity,
+        activity=node.sampler.activity,
         answers_ms={node_name(peer): round(1000 * seconds, 2) for peer, seconds in answer_times(replica).items()},
         slow=driver.times.slowest.slots(driver.times.time_ms),
         events=node.log.newest(EVENTS_SHOWN),
     )
-    return _with_members(status, driver, node.doors.admission.memory)
+    return _with_members(status, driver, node.link_handler.handshake.memory)
 
 
 def _role(driver: Driver, *, is_voter: bool) -> str:
@@ -119,12 +119,12 @@ def _role(driver: Driver, *, is_voter: bool) -> str:
 
 
 def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> NodeStatus:
-    """Who belongs, as the log says it."""
+    """Return ``status`` with the membership fields filled in from the log."""
     replica, membership = driver.replica, driver.replica.membership
     return attrs.evolve(
         status,
         membership_version=membership.version,
-        members={node_name(member): address for member, address in driver.following.reach.addresses.items()},
+        members={node_name(member): address for member, address in driver.peer_handler.address_book.addresses.items()},
         voters=[node_name(member) for member in membership.voters],
         learners=[node_name(member) for member in membership.learners],
         witnesses=[node_name(member) for member in membership.witnesses],
@@ -147,7 +147,7 @@ def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> Nod
 
 
 def heard(replica: Replica) -> dict[str, Any]:
-    """What each peer has, by its own words, as ``NodeStatus`` has it."""
+    """Return the ``NodeStatus`` fields that hold the log position and promise that each peer has reported."""
     remembered = {node_name(one): peer.remembered(b"") for one, peer in replica.peers.items()}
     return {
         "heard": {name: memory.log_through for name, memory in remembered.items()},
@@ -156,7 +156,7 @@ def heard(replica: Replica) -> dict[str, Any]:
 
 
 def _fetched(replica: Replica) -> dict[str, Any]:
-    """The state that is on its way here, as ``NodeStatus`` has it."""
+    """Return the ``NodeStatus`` fields that describe an incoming snapshot transfer."""
     return {"is_fetching": replica.fetched_bytes is not None, "fetched_bytes": replica.fetched_bytes or 0}
 
 
@@ -167,23 +167,23 @@ def _restored_from(restored: Restored | None) -> RestoredFrom | None:
 
 
 def slots_behind(replica: Replica) -> dict[NodeId, int]:
-    """By how many slots the state of each peer is behind this node's log, as it last said, though it may be gone."""
-    said = {peer.node: peer.applied_through for peer in replica.peers.values()}
-    return {node: max(0, replica.chosen_through - through) for node, through in said.items() if through is not None}
+    """Return each peer's apply lag in slots, from its last report. The peer may have disconnected since."""
+    reported = {peer.node: peer.applied_through for peer in replica.peers.values()}
+    return {node: max(0, replica.chosen_through - through) for node, through in reported.items() if through is not None}
 
 
 def answer_times(replica: Replica) -> dict[NodeId, float]:
-    """How many seconds each peer that is heard has taken for its newest answer to a heartbeat."""
+    """Return the latest heartbeat round-trip time of each responsive peer, in seconds."""
     heard = [replica.peers[peer] for peer in sorted(replica.peers_heard)]
     return {peer.node: peer.answered_in_s for peer in heard if peer.reply is not None}
 
 
 def _is_log_at_quota(node: Observed) -> bool:
-    """Whether its log is full by `[log] bytes_max`, which leaves it less than the disk has."""
+    """Return whether the log is full because of ``[log] bytes_max`` and not because of the disk."""
     quota = node.config.log.bytes_max
     if quota is None or not node.log_port.is_full:
         return False
-    return quota - node.log_store.file_bytes < node.pulse.disk_free_bytes
+    return quota - node.log_store.file_bytes < node.sampler.disk_free_bytes
 
 
 def _links(node: Observed) -> dict[str, str]:
@@ -197,18 +197,18 @@ def _links(node: Observed) -> dict[str, str]:
 
 
 def _lacks(node: Observed) -> list[str]:
-    """What is too small, in words."""
+    """Return a description of each resource limit that is too low."""
     stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
     limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
-    lacks = [*node.transport.places.count.lacks(), *limits, node.log_store.lack]
+    lacks = [*node.transport.limiter.count.lacks(), *limits, node.log_store.lack]
     return list(filter(None, lacks))
 
 
 def _problems(driver: Driver) -> Iterator[str]:
-    """Each for as long as it is true."""
+    """Yield a description of each problem that the node currently has."""
     replica = driver.replica
-    if driver.following.problem:
-        yield driver.following.problem
+    if driver.peer_handler.problem:
+        yield driver.peer_handler.problem
     contradiction = replica.contradiction
     if contradiction is not None:
         others = ", ".join(f"{node_name(node)}'s" for node in contradiction.against)
@@ -221,13 +221,13 @@ def _problems(driver: Driver) -> Iterator[str]:
 
 
 def _counters(node: Observed) -> dict[str, int]:
-    """Plain counts since the node started."""
+    """Return the node's counters since it started."""
     driver = node.driver
-    counted, commits, replica = driver.applying.counts(), node.log_port.statistics(), driver.replica.statistics()
+    counted, commits, replica = driver.apply_queue.counts(), node.log_port.statistics(), driver.replica.statistics()
     return {
         "turns": driver.turns,
-        "submissions": driver.serving.submissions,
-        "submissions_refused": driver.serving.refusals.total(),
+        "submissions": driver.dispatcher.submissions,
+        "submissions_refused": driver.dispatcher.refusals.total(),
         **{name: counted[name] for name in COUNTED},
         "commits": commits.commits,
         "writes": commits.writes,
@@ -239,7 +239,7 @@ def _counters(node: Observed) -> dict[str, int]:
         "flushes": driver.jobs.flushes,
         "chunks_sent": driver.jobs.chunks_sent,
         "chunks_stored": driver.jobs.chunks_stored,
-        "links_open": len(node.transport.places),
+        "links_open": len(node.transport.limiter),
         "links_held_bytes": node.transport.budget.held_bytes,
         "links_closed_for_memory": node.transport.budget.links_closed,
         "ballots_begun": replica.ballots_begun,

@@ -1,8 +1,6 @@
-"""One readable line for each event of a driver and for each thing that it calls.
+"""Format each driver event and call as one readable line. Replay compares these lines, so they must not change.
 
-Lines tell sizes and never contents, and no text of an exception, which may name anything.
-
-Never: depend on what a record leaves out.
+A line shows sizes but never contents or exception texts, and does not depend on redacted data.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from replog.node.interface.jobs import (
     PrepareInstall,
     ReadChunk,
     StoreChunk,
-    asker_name,
+    requester_name,
 )
 from replog.paxos.ballot import NodeId
 from replog.paxos.describe import describe_message
@@ -30,13 +28,13 @@ from replog.wire.codec import HEADER_BYTES, Kind, decode_payload
 
 from .format import JobDone, RecordedEvent
 
-_UNTOLD = frozenset({"reason", "secret", "queue_us", "log_write_us", "quorum_us", "apply_us"})
-"""Texts for people, secrets, and measured times, which are others when a life is lived again."""
+_OMITTED_FIELDS = frozenset({"reason", "secret", "queue_us", "log_write_us", "quorum_us", "apply_us"})
+"""The fields left out of a line: readable texts, secrets, and measured times, which differ in replay."""
 _NOTICES = {kind.value for kind in NoticeKind}
 
 
 def event_line(node: NodeId, event: RecordedEvent) -> str:
-    """``n2 -> n1 Accepted 3.n1 slots 7..7``, ``client 4: Submit session=7 submission=41 bytes``."""
+    """Format an event, such as ``n2 -> n1 Accepted 3.n1 slots 7..7``."""
     match event:
         case PeerMessages(peer, messages):
             return "; ".join(describe_message(peer, node, message) for message in messages)
@@ -48,35 +46,35 @@ def event_line(node: NodeId, event: RecordedEvent) -> str:
 
 
 def frame_line(client: int, frame: bytes) -> str:
-    """``client 4 is told Replies session=7 first_sequence=1 slot=9 first_offset=0 replies=1 of 2 bytes failed=0``."""
+    """Format a frame that is sent to a client, such as ``client 4 is told Replies session=7 ...``."""
     messages: list[Any] = decode_payload(Kind.NODE, frame[HEADER_BYTES:], list)
     return f"client {client} is told {'; '.join(map(_brief, messages))}"
 
 
 def job_line(job: Job) -> str:
-    """``begins StoreChunk 1f3a99e0 at slot 40, bytes 0..4096``."""
+    """Format a state job, such as ``begins StoreChunk 1f3a99e0 at slot 40, bytes 0..4096``."""
     match job:
         case BeginInstall(chunk) | StoreChunk(chunk) | PrepareInstall(chunk):
             end = chunk.position + len(chunk.data)
             rest = f" {chunk.snapshot.hex()[:8]} at slot {chunk.applied_through}, bytes {chunk.position}..{end}"
         case ReadChunk(snapshot, target, position):
-            rest = f" {snapshot.name.hex()[:8]} for {asker_name(target)} from byte {position}"
+            rest = f" {snapshot.name.hex()[:8]} for {requester_name(target)} from byte {position}"
         case OpenSnapshot(asked):
-            rest = f" for {asker_name(asked.target)}"
+            rest = f" for {requester_name(asked.target)}"
         case _:
             rest = ""
     return f"begins {type(job).__name__}{rest}"
 
 
 def log_line(event: str, facts: Mapping[str, Any]) -> str:
-    """``says became_leader ballot=3.n1``; only the core's own reasons are told."""
-    told = (f" {key}={value}" for key, value in facts.items() if key != "reason" or event in _NOTICES)
-    return f"says {event}{''.join(told)}"
+    """Format a log event, such as ``says became_leader ballot=3.n1``. Only the core's events keep their reason."""
+    fields = (f" {key}={value}" for key, value in facts.items() if key != "reason" or event in _NOTICES)
+    return f"says {event}{''.join(fields)}"
 
 
 def _brief(value: Any) -> str:
-    """A struct's name and fields; of bytes their number, of texts for people nothing."""
-    names = [name for name in value.__struct_fields__ if name not in _UNTOLD]
+    """Format a struct's name and fields, with sizes in place of bytes and without the omitted fields."""
+    names = [name for name in value.__struct_fields__ if name not in _OMITTED_FIELDS]
     return " ".join([type(value).__name__, *(f"{name}={_size(getattr(value, name))}" for name in names)])
 
 
@@ -93,7 +91,7 @@ def _size(value: Any) -> str:
 
 
 def stands_line(driver: Driver) -> str:
-    """Where a driver stands between two turns: whatever a difference leads to, it shows here soon."""
+    """Summarize the driver's state between turns. A divergence in replay soon shows up in this line."""
     replica = driver.replica
     return (
         f"promise {replica.promise}, {replica.role.name.lower()}, chosen through {replica.chosen_through}, applied "

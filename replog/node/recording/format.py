@@ -1,13 +1,11 @@
-"""What a record of a node's life consists of, and its bytes: a beginning, then one frame for each turn.
+"""The file format of a recording: a ``Beginning``, then one frame for each driver turn.
 
-A record holds all that entered a driver (events, times, answers of what it called) and, as one line each, all that it
-called: so the life can be lived again without the node's disks, peers and clients, and compared line by line.
+A recording holds all of the driver's inputs (events, times and the results of its calls) and one text line for each
+call that it made. So the run can be replayed without disks, peers or clients, and compared line by line.
 
-The file begins with ``MAGIC``. Each frame is the length of its content (4 bytes, big-endian), the content's crc32c (4),
-and the content: a zlib stream of the msgpack of a ``Beginning`` or a ``Turn``. A crash cuts a file anywhere: what
-follows the last whole frame is not read.
-
-Never: trust a length before checking it.
+The file starts with ``MAGIC``. Each frame has the content's length (4 bytes, big-endian), its crc32c (4 bytes) and the
+content: a zlib-compressed, msgpack-encoded ``Beginning`` or ``Turn``. A crash may truncate the file anywhere, so data
+after the last complete frame is ignored. The class names are tags in this format and must not change.
 """
 
 from __future__ import annotations
@@ -61,7 +59,7 @@ _FRAME = struct.Struct(">II")
 
 
 class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """``events.StateJobDone`` of the job that is under way: what it found, as plain values, or the error's name."""
+    """The recorded form of ``events.StateJobDone``: the job's result as plain values, or its error's class name."""
 
     result: Any
     error: str = ""
@@ -96,7 +94,7 @@ RecordedEvent = (
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """Something that the driver called; ``answer`` as msgpack, or the name of the error that came out."""
+    """A call that the driver made, with its msgpack-encoded result or the class name of the error that it raised."""
 
     line: str
     answer: msgspec.Raw
@@ -104,14 +102,14 @@ class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Seen(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """Something that changes by itself was looked at, and differed from the last time."""
+    """The driver read an external value that had changed since its previous read."""
 
     name: str
     value: int
 
 
 class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """An event that came in the middle of a turn, out of the call that follows."""
+    """An event that was queued during a turn, by the call in the next entry."""
 
     event: RecordedEvent
 
@@ -120,7 +118,7 @@ Entry = Call | Seen | Put
 
 
 class Beginning(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """What a driver and its core were made of, and what they called meanwhile."""
+    """The constructor arguments of the driver and its core, and the calls that they made during construction."""
 
     release: str
     is_with_contents: bool
@@ -136,16 +134,15 @@ class Beginning(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """One turn.
+    """The inputs and calls of one driver turn.
 
-    Parameters
-    ----------
-    number: of the turn, from 1.
-    first_event: number of the first of ``events``; those since the turn before.
-    over_at: which reading of the clock was the first at or over the turn's end; 0: none.
-    entries: what was called, seen and put meanwhile, in order.
-    stands: where the driver stood afterwards.
-    error: the name of what came out of it.
+    Attributes:
+        number: The turn's number, starting at 1.
+        first_event: The sequence number of the first of ``events``, which were queued since the previous turn.
+        over_at: The index of the first clock reading at or past the turn's deadline; 0 if there was none.
+        entries: The calls, reads and events during the turn, in order.
+        stands: A summary of the driver's state after the turn.
+        error: The class name of the exception that the turn raised, if any.
     """
 
     number: int
@@ -160,10 +157,11 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Applied(msgspec.Struct, array_like=True, frozen=True):
-    """What came of applying a slot, and where the Applier stood then.
+    """The result of applying a slot, and the applier's position afterwards.
 
-    ``outcomes``: what concerns whoever is here; None while the slot is not done. ``genesis``: as ``Applier.genesis``,
-    where this slot has changed it.
+    Attributes:
+        outcomes: The outcomes for clients connected to this node; None if the slot is not finished.
+        genesis: ``Applier.genesis`` if this slot changed it, and otherwise empty.
     """
 
     outcomes: list[Outcome] | None
@@ -174,7 +172,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
-    """Where an Applier stands when it is made."""
+    """An applier's position when it is created."""
 
     applied_through: Slot
     log_time_ms: int
@@ -187,7 +185,7 @@ class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LinkFacts(msgspec.Struct, array_like=True, frozen=True):
-    """What does not change of a client's link."""
+    """The constant properties of a client connection."""
 
     write_buffer_bytes_max: int
     peer_address: str
@@ -198,20 +196,21 @@ _decoder: msgspec.msgpack.Decoder[Beginning | Turn] = msgspec.msgpack.Decoder(Be
 
 
 def encode_frame(content: Beginning | Turn) -> bytes:
-    """One whole frame."""
+    """Encode one frame, with its length and checksum."""
     packed = zlib.compress(_encoder.encode(content), 1)
     return _FRAME.pack(len(packed), crc32c.crc32c(packed)) + packed
 
 
 def read_frames(path: Path) -> Iterator[Beginning | Turn]:
-    """Whatever is whole, in order.
+    """Yield the complete frames of a recording, in order.
 
-    Raises ``ConfigError`` if the file can't be read, is no record, or one of another version.
+    Raises:
+        ConfigError: The file is unreadable, is not a recording, or has another format version.
     """
     try:
         with path.open("rb") as file:
             if file.read(len(MAGIC)) != MAGIC:
-                raise ConfigError(f"{path} is no record of version {RECORD_VERSION}, as this release writes them.")
+                raise ConfigError(f"{path} is not a recording in this release's format (version {RECORD_VERSION}).")
             while len(header := file.read(_FRAME.size)) == _FRAME.size:
                 length, crc = _FRAME.unpack(header)
                 if length > RECORD_FRAME_BYTES_MAX:

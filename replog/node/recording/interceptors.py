@@ -1,10 +1,8 @@
-"""A fence around a driver: all that it calls goes through here, and is told to a tape.
+"""Intercept all of a driver's outgoing calls and route them through a ``Tape``, for recording and replay.
 
-One tape writes: it lets each call through and notes what was called and what came of it. Another one reads: it lets
-nothing through, compares what is called with what is noted, and gives the noted answer. So a recorded life is lived
-again by the same driver between the same posts.
-
-Never: change an answer; stand around a driver whose life is not recorded.
+A recording tape performs each call and stores the call and its result. A replaying tape performs nothing: it compares
+the call with the stored one and returns the stored result. The interceptors never change a result, and are installed
+only when a run is recorded or replayed. Replay compares the strings in this module, so they must not change.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ _T = TypeVar("_T")
 
 
 class DriverDependencies(TypedDict):
-    """What a ``Driver`` is made with and calls."""
+    """The ports, stores and clocks that a ``Driver`` is constructed with."""
 
     make_applier: Callable[[], Applier]
     state_store: StateStore
@@ -53,74 +51,75 @@ class DriverDependencies(TypedDict):
 
 
 class Tape(Protocol):
-    """Where calls are noted, or read."""
+    """Records a driver's calls, or replays them from a recording."""
 
     node: NodeId
     contents: Contents
 
     @property
     def is_driver_asking(self) -> bool:
-        """Whether what is looked at must be noted: in a turn, outside of all calls."""
+        """Whether the driver itself is running, inside a turn but outside any call, so that reads must be recorded."""
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = ...) -> _T:
-        """The answer to a call.
+        """Perform or replay a call, and return its result.
 
-        Parameters
-        ----------
-        line: what is called.
-        kind: the type of the noted answer.
-        act: calls it.
-        hide: makes of an answer what is noted.
+        Args:
+            line: The text that describes the call.
+            kind: The type of the recorded result.
+            act: Performs the call.
+            hide: Redacts the result for the recording.
         """
 
     def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
-        """What something that changes by itself is at this moment."""
+        """Return the current or recorded value of something that changes outside the driver."""
 
     def reading(self, clock: Callable[[], float]) -> float:
-        """Of a clock."""
+        """Return a real or replayed clock reading."""
 
     def concerns(self, outcome: Outcome) -> bool:
-        """Whether somebody who is connected waits for it."""
+        """Return whether a connected client is waiting for ``outcome``."""
 
 
 @attrs.define
 class WatchedValue:
-    """Something that changes by itself, and what it was when it was looked at last."""
+    """A named value that changes outside the driver, and its last observed value."""
 
     name: str
     value: int | None = None
 
 
-def fenced(tape: Tape, around: DriverDependencies) -> DriverDependencies:
-    """The same, with the fence in between."""
-    ports = around["ports"]
+def fenced(tape: Tape, dependencies: DriverDependencies) -> DriverDependencies:
+    """Return the dependencies wrapped in interceptors that call ``tape``."""
+    ports = dependencies["ports"]
     return DriverDependencies(
-        make_applier=lambda: cast(Applier, _Applier(tape, around["make_applier"])),
-        state_store=cast(StateStore, _Store(tape, around["state_store"])),
+        make_applier=lambda: cast(Applier, _Applier(tape, dependencies["make_applier"])),
+        state_store=cast(StateStore, _Store(tape, dependencies["state_store"])),
         ports=Ports(
             log=_Log(tape, ports.log),
             state=Jobs(tape, ports.state),
             peers=_Peers(tape, ports.peers),
             clients=_Clients(tape, ports.clients),
         ),
-        clock=lambda: tape.reading(around["clock"]),
-        stopwatch=around["stopwatch"],
-        log=_EventLog(tape, around["log"]),
-        status=lambda part: tape.call("reports its status", bytes, lambda: around["status"](part), tape.contents.data),
+        clock=lambda: tape.reading(dependencies["clock"]),
+        stopwatch=dependencies["stopwatch"],
+        log=_EventLog(tape, dependencies["log"]),
+        status=lambda part: tape.call(
+            "reports its status", bytes, lambda: dependencies["status"](part), tape.contents.data
+        ),
     )
 
 
 @attrs.frozen
 class _Log:
-    """A ``LogPort``."""
+    """Intercepts the calls to a ``LogPort``."""
 
     tape: Tape
     inner: LogPort
 
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
         contents, manner = self.tape.contents, "and may wait" if may_wait else "and goes on"
-        told = f"{describe_write(self.tape.node, write)}, as {ticket}, {manner}"
-        line = f"{told} {contents.fingerprint(contents.write(write))}"
+        text = f"{describe_write(self.tape.node, write)}, as {ticket}, {manner}"
+        line = f"{text} {contents.fingerprint(contents.write(write))}"
         return self.tape.call(line, bool, lambda: self.inner.write(ticket, write, may_wait=may_wait))
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
@@ -151,7 +150,7 @@ class _Log:
 
 @attrs.define
 class Jobs:
-    """A ``StatePort`` that knows what is under way."""
+    """Intercepts the calls to a ``StatePort``, and remembers the job in flight."""
 
     tape: Tape
     inner: StatePort
@@ -164,7 +163,7 @@ class Jobs:
 
 @attrs.frozen
 class _Peers:
-    """A ``PeerPort``."""
+    """Intercepts the calls to a ``PeerPort``."""
 
     tape: Tape
     inner: PeerPort
@@ -172,8 +171,8 @@ class _Peers:
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
         tape, contents = self.tape, self.tape.contents
-        told = "; ".join(describe_message(tape.node, peer, message) for message in messages)
-        line = f"{told} {contents.fingerprint(list(map(contents.message, messages)))}"
+        text = "; ".join(describe_message(tape.node, peer, message) for message in messages)
+        line = f"{text} {contents.fingerprint(list(map(contents.message, messages)))}"
         tape.call(line, None, lambda: self.inner.send(peer, messages))
 
     def bytes_received(self, peer: NodeId) -> int:
@@ -183,13 +182,13 @@ class _Peers:
     def reset(self, peer: NodeId) -> None:
         self.tape.call(f"closes the link to {node_name(peer)}", None, lambda: self.inner.reset(peer))
 
-    def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        told = ", ".join(f"{node_name(peer)} at {' or '.join(way.addresses)}" for peer, way in ways.items())
-        self.tape.call(f"keeps links to {told or 'nobody'}", None, lambda: self.inner.follow(ways))
+    def follow(self, routes: Mapping[NodeId, Route]) -> None:
+        text = ", ".join(f"{node_name(peer)} at {' or '.join(route.addresses)}" for peer, route in routes.items())
+        self.tape.call(f"keeps links to {text or 'nobody'}", None, lambda: self.inner.follow(routes))
 
 
 class _Clients:
-    """A ``ClientPort``."""
+    """Intercepts the calls to a ``ClientPort``."""
 
     def __init__(self, tape: Tape, inner: ClientPort) -> None:
         self._tape = tape
@@ -212,7 +211,7 @@ class _Clients:
 
 
 class _Link:
-    """A ``ClientLink``."""
+    """Intercepts the calls to a ``ClientLink``."""
 
     def __init__(self, tape: Tape, inner: Any, client: int, facts: LinkFacts) -> None:
         self._tape = tape
@@ -244,7 +243,7 @@ class _Link:
 
 
 class _Store:
-    """As much of a ``StateStore`` as a driver touches itself."""
+    """Intercepts the ``StateStore`` methods that the driver calls directly."""
 
     def __init__(self, tape: Tape, inner: StateStore) -> None:
         self._tape = tape
@@ -273,7 +272,7 @@ class _Store:
 
 
 class _Applier:
-    """As much of an ``Applier`` as a driver touches; the rest is the inner one's, for whoever reports on the node."""
+    """Intercepts the ``Applier`` members that the driver uses. Others pass through, for monitoring."""
 
     def __init__(self, tape: Tape, make: Callable[[], Applier]) -> None:
         self._tape = tape
@@ -312,12 +311,12 @@ class _Applier:
         return getattr(self._inner, name)
 
     def begin(self, slot: Slot, value: bytes) -> None:
-        told = self._tape.contents.fingerprint(self._tape.contents.value(value))
-        self._tape.call(f"begins slot {slot} {told}", None, lambda: self._inner.begin(slot, value))
+        text = self._tape.contents.fingerprint(self._tape.contents.value(value))
+        self._tape.call(f"begins slot {slot} {text}", None, lambda: self._inner.begin(slot, value))
         self.is_inside_slot = True
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
-        """How far it comes is noted, and not when it looked at the clock."""
+        """Continue applying the slot. Its progress is recorded, but not its individual clock readings."""
         tape, contents, inner, slot = self._tape, self._tape.contents, self._inner, Slot(self.applied_through + 1)
 
         def act() -> Applied:
@@ -329,8 +328,8 @@ class _Applier:
         def hide(applied: Applied) -> Applied:
             if applied.outcomes is None:
                 return applied
-            told = [contents.outcome(outcome) for outcome in applied.outcomes if tape.concerns(outcome)]
-            return msgspec.structs.replace(applied, outcomes=told)
+            text = [contents.outcome(outcome) for outcome in applied.outcomes if tape.concerns(outcome)]
+            return msgspec.structs.replace(applied, outcomes=text)
 
         applied = tape.call(f"applies slot {slot}", Applied, act, hide)
         if applied.outcomes is not None:
@@ -391,7 +390,7 @@ class _Applier:
 
 @attrs.frozen
 class _EventLog:
-    """An ``EventLog``."""
+    """Intercepts the calls to an ``EventLog``."""
 
     tape: Tape
     inner: EventLog
@@ -404,4 +403,4 @@ class _EventLog:
 
 
 def _nothing(_answer: object) -> None:
-    """What a logger returns is nobody's business."""
+    """Discard a logger's return value, which must not be recorded."""

@@ -1,12 +1,11 @@
-"""Records a node's life, turn by turn, so that ``replog sim --replay-record`` can live it again.
+"""Record a node's run, turn by turn, so that ``replog sim --replay-record`` can replay it.
 
-A turn is written when it has ended, however it ended, so a record lacks at most the turn in which a process was killed.
-The beginning of a life is kept, because only what is whole from its beginning on can be lived again; what comes when
-half of the room is used goes to a second and a third file that take turns, so that the newest is there to be read.
+Each turn is written when it ends, even if it raised, so only the turn in which the process was killed can be missing.
+The start of the run is always retained, because replay must begin there. Once half of the size limit is used, later
+turns rotate through two more files, so that the newest can still be read.
 
-What can't be written is not recorded: the node goes on, and says so once.
-
-Never: change what the node does; write contents unless told to.
+A write error ends the recording with one warning, and the node continues. Recording never changes the node's behaviour,
+and application data is redacted unless the operator asks for it.
 """
 
 from __future__ import annotations
@@ -63,33 +62,33 @@ _T = TypeVar("_T")
 
 RECORD_BYTES_MIN = 2**20
 OLDER, NEWEST, BEFORE = ".older", ".newest", ".before"
-"""What is added to the record's name: for the two files of the newest turns, and for the life before this one."""
+"""File name suffixes for the two rotating files of recent turns, and for the previous run's recording."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def _as_it_is(answer: Any) -> Any:
+def _unchanged(answer: Any) -> Any:
     return answer
 
 
 class Recorder:
-    """The writing tape of one life. Made by whoever starts a node; the node calls ``around`` and ``begin``.
+    """The ``Tape`` that records one run of a node. ``assemble_driver`` calls ``wrap`` and then ``begin``.
 
-    Parameters
-    ----------
-    path: of the record; one that is there is that of the life before, and is kept once.
-    bytes_max: of all files of the record.
-    is_with_contents: what clients say and are told, and what the state holds, are recorded as they are.
+    Args:
+        path: The recording's file. An existing recording is renamed and kept for one more run.
+        bytes_max: The size limit for all files of the recording together.
+        is_with_contents: Whether to record requests, replies and state data without redaction.
 
-    Raises
-    ------
-    ConfigError: so little room is none.
-    Refused: something else than a record is at ``path``.
+    Raises:
+        ConfigError: ``bytes_max`` is too small.
+        Refused: ``path`` exists and is not a recording.
     """
 
     def __init__(self, path: Path, *, bytes_max: int, is_with_contents: bool) -> None:
         if bytes_max < RECORD_BYTES_MIN:
-            raise ConfigError(f"a record needs room for {RECORD_BYTES_MIN:,} bytes at least, not {bytes_max:,}.")
+            raise ConfigError(
+                f"a recording's size limit must be at least {RECORD_BYTES_MIN:,} bytes, not {bytes_max:,}."
+            )
         self.contents = Contents(is_kept=is_with_contents)
         self.node = NodeId(0)
         self._files = _Files(replaceable(path, RECORD_BEGINNING), bytes_max)
@@ -98,22 +97,23 @@ class Recorder:
         self._entries: list[Entry] = []
         self._events: list[RecordedEvent] = []
         self._names: dict[int, str] = {}
-        """Of the clients that are here."""
+        """The authenticated name of each connected client."""
         self._events_before = 0
         self._readings = 0
         self._is_calling = False
         self._over_at = 0
 
-    def around(self, node: NodeId, around: DriverDependencies) -> DriverDependencies:
-        """With a fence that tells this tape."""
+    def wrap(self, node: NodeId, dependencies: DriverDependencies) -> DriverDependencies:
+        """Return the dependencies wrapped in interceptors that report to this recorder."""
         self.node = node
         self._files.log = SteadyLog(log.bind(node=node_name(node)))
-        return fenced(self, around)
+        return fenced(self, dependencies)
 
     def begin(self, driver: Driver, *, recovered: Recovered, seed: int, now_s: float, time_ms: int) -> None:
-        """A driver was made; from here on its events and turns go through this.
+        """Write the first frame. From now on, the driver's events and turns must go through this recorder.
 
-        Raises ``ConfigError`` if the record can't be written.
+        Raises:
+            ConfigError: The recording cannot be written.
         """
         self._driver = driver
         accepted = tuple(self.contents.slots(list(recovered.accepted)))
@@ -121,7 +121,7 @@ class Recorder:
             release=RELEASE,
             is_with_contents=self.contents.is_kept,
             node=self.node,
-            seeds=driver.following.reach.seeds,
+            seeds=driver.peer_handler.address_book.seeds,
             paxos=attrs.asdict(driver.replica.options),
             options=attrs.asdict(driver.options),
             recovered=msgspec.structs.replace(recovered, accepted=accepted),
@@ -134,13 +134,13 @@ class Recorder:
         self._is_inside = False
 
     def close(self) -> None:
-        """Nothing is recorded any more."""
+        """Stop recording and close the file."""
         self._files.close()
 
-    # --- the driver's doors ---
+    # --- the driver's entry points ---
 
     def put(self, event: Event) -> None:
-        """See ``Driver.put``."""
+        """Record an event and pass it to ``Driver.put``."""
         recorded = self._recorded(event)
         if self._is_inside:
             self._entries.append(Put(recorded))
@@ -160,7 +160,7 @@ class Recorder:
         return _recorded(event, self.contents)
 
     def turn(self, now_s: float, time_ms: int) -> None:
-        """See ``Driver.turn``."""
+        """Run ``Driver.turn`` and write its frame, even if the turn raises."""
         driver = self._driver
         self._is_inside, self._entries = True, []
         self._readings = self._over_at = 0
@@ -180,41 +180,41 @@ class Recorder:
             turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, stands, failed)
             self._files.write(encode_frame(turn))
 
-    # --- ``fence.Tape`` ---
+    # --- ``interceptors.Tape`` ---
 
     @property
     def is_driver_asking(self) -> bool:
         return self._is_inside and not self._is_calling
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = _as_it_is) -> _T:
-        """Let it through; outside a turn nothing is noted, because nothing follows from it."""
+    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = _unchanged) -> _T:
+        """Make a call and record its result. Calls outside a turn are not recorded, as replay does not need them."""
         if not self._is_inside:
             return act()
         self._is_calling = True
         try:
             answer = act()
         except BaseException as error:
-            told_bytes = msgspec.Raw(_encode(len(error_text(error))))
-            self._entries.append(Call(line, told_bytes, type(error).__name__))
+            error_length = msgspec.Raw(_encode(len(error_text(error))))
+            self._entries.append(Call(line, error_length, type(error).__name__))
             raise
         finally:
             self._is_calling = False
         self._entries.append(Call(line, msgspec.Raw(_encode(hide(answer)))))
         return answer
 
-    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
-        """Noted where it differs from what was seen before."""
-        value = int(look())
-        if self._is_inside and value != sight.value:
-            sight.value = value
-            self._entries.append(Seen(sight.name, value))
+    def seen(self, watched: WatchedValue, read: Callable[[], int]) -> int:
+        """Read an external value, and record it if it has changed."""
+        value = int(read())
+        if self._is_inside and value != watched.value:
+            watched.value = value
+            self._entries.append(Seen(watched.name, value))
         return value
 
     def reading(self, clock: Callable[[], float]) -> float:
-        """All that follows from the time is whether the turn is over."""
+        """Read the clock. Only the first reading past the turn's deadline is recorded, because nothing else matters."""
         now_s = clock()
         if self._is_calling:
-            return now_s  # what follows from it is in the answer
+            return now_s  # the enclosing call's recorded result captures the effect
         self._readings += 1
         if not self._over_at and now_s >= self._driver.turn_ends_s:
             self._over_at = self._readings
@@ -238,7 +238,7 @@ def _recorded(event: Event, contents: Contents) -> RecordedEvent:
 
 
 def _plain(job: Job, result: Any, contents: Contents) -> Any:
-    """What a job found, as plain values."""
+    """Convert a job's result to plain, redacted values."""
     match job:
         case Scrub():
             place, damaged = result
@@ -252,7 +252,7 @@ def _plain(job: Job, result: Any, contents: Contents) -> Any:
 
 
 class _Files:
-    """Half of the room for the beginning of the life, a quarter each for two files of the newest turns."""
+    """The recording's files: half of the size limit for the start of the run, and a quarter for each rotating file."""
 
     def __init__(self, path: Path, bytes_max: int) -> None:
         self._path = path
@@ -302,15 +302,15 @@ class _Files:
         self._head = MAGIC
 
     def _append(self, frame: bytes) -> None:
-        """Raises ``OSError``, also where only a part was taken: what would follow could not be read."""
+        """Append a frame. A short write raises ``OSError`` too, because later frames would be unreadable."""
         data, self._head = self._head + frame, b""
         self._room_bytes -= len(frame)
         if os.write(self._descriptor, data) < len(data):
-            raise OSError(errno.ENOSPC, "there is no room left")
+            raise OSError(errno.ENOSPC, "no space left on device")
 
 
 def _move(path: Path, target: Path) -> None:
-    """A file that is not there takes its namesake with it: what is kept belongs to one life."""
+    """Rename ``path`` to ``target``. If ``path`` is missing, delete ``target`` so that runs are never mixed."""
     if path.exists():
         path.replace(target)
     else:

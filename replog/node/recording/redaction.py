@@ -1,14 +1,11 @@
-"""What a record leaves out: commands, replies, reads and rows become zero bytes of the same length, keys stand-ins.
+"""Redact a recording: commands, replies, queries and rows become zero bytes of the same length.
 
-The structure stays: a submission or a value is encoded anew around its zeros, with the checksum that then fits (or does
-not fit, as before), so that the core's checks hold in another life, and whatever was equal stays equal. Of a secret
-nothing is kept; a session's key is replaced by that of a secret made up for it, which depends on random bytes that are
-not in the record, so that whose session it is still follows (``wire.client_messages.admit``).
+The structure is preserved. Submissions and values are re-encoded around the zeros, with a checksum that is valid only
+if the original was, so the core behaves the same in replay and equal values stay equal. Secrets are never recorded.
+Each session key is replaced by the key of a substitute secret, derived from a random salt that is not recorded, so
+session ownership can still be checked (``wire.client_messages.admit``).
 
-Bytes that are no submission or no value are zeros altogether. A submission that was not encoded as this program encodes
-may change its length.
-
-Never: let a payload, an answer, a row or a secret through.
+Malformed submissions and values become all zeros. A submission in a non-canonical encoding may change its length.
 """
 
 from __future__ import annotations
@@ -31,18 +28,13 @@ from replog.paxos.values import Batch, MalformedValue, decode_value, encode_valu
 from replog.wire.client_messages import ClientMessage, Query, Submit
 
 _VALUES_REMEMBERED = 64
-"""A value is looked at when it comes, when it is written and for each peer that it is sent to."""
+"""The cache size for redacted values. Each value is redacted on arrival, when written and once per peer."""
 
 _encoder = msgspec.msgpack.Encoder()
 
 
 class Contents:
-    """Hides them, or lets them be.
-
-    Parameters
-    ----------
-    is_kept: they are recorded as they are.
-    """
+    """Redacts application data for a recording. With ``is_kept``, it returns the data unchanged."""
 
     def __init__(self, *, is_kept: bool) -> None:
         self.is_kept = is_kept
@@ -51,24 +43,24 @@ class Contents:
         self._secret = functools.lru_cache(16_384)(self._stand_in)
 
     def fingerprint(self, value: Any) -> str:
-        """Of the exact value that is recorded: eight digits tell two apart."""
+        """Return an eight-digit checksum of a recorded value, so that replay can detect a difference."""
         return f"#{crc32c.crc32c(_encoder.encode(value)):08x}"
 
     # --- bytes ---
 
     def data(self, data: bytes) -> bytes:
-        """Opaque bytes."""
+        """Redact opaque bytes."""
         return data if self.is_kept else bytes(len(data))
 
     def key(self, key: bytes) -> bytes:
-        """A session's key."""
+        """Replace a session key with its substitute."""
         return key if self.is_kept else session_key(self._secret(key))
 
     def _stand_in(self, key: bytes) -> bytes:
         return hashlib.blake2b(key, key=self._salt, digest_size=KEY_BYTES).digest()
 
     def submission(self, data: bytes) -> bytes:
-        """An encoded submission."""
+        """Redact an encoded submission."""
         if self.is_kept:
             return data
         try:
@@ -76,18 +68,18 @@ class Contents:
         except MalformedSubmission:
             return bytes(len(data))
         if isinstance(submission, SessionSettings):
-            return data  # nobody's secret
+            return data  # contains no application data
         hidden = replace(submission, key=self.key(submission.key))
         if isinstance(hidden, Commands):
             hidden = replace(hidden, payloads=[bytes(len(payload)) for payload in hidden.payloads])
         return _encoder.encode(hidden)
 
     def value(self, data: bytes) -> bytes:
-        """An encoded value."""
+        """Redact an encoded Paxos value."""
         return data if self.is_kept else self._value(data)[0]
 
     def _hidden_value(self, data: bytes) -> tuple[bytes, int, int]:
-        """With the checksum of the true value, and its own."""
+        """Return the redacted value, the original's checksum and the redacted value's checksum."""
         hidden = self._without_contents(data)
         return hidden, crc32c.crc32c(data), crc32c.crc32c(hidden)
 
@@ -100,25 +92,25 @@ class Contents:
             return data
         return encode_value(replace(value, submissions=[self.submission(one) for one in value.submissions]))
 
-    # --- what holds them ---
+    # --- structures that contain application data ---
 
     def slot(self, record: AcceptedSlot) -> AcceptedSlot:
-        """An acceptance."""
+        """Redact an accepted slot."""
         if self.is_kept:
             return record
         hidden, crc, hidden_crc = self._value(record.value)
         return replace(record, value=hidden, crc=hidden_crc if record.crc == crc else hidden_crc ^ 1)
 
     def slots(self, records: list[AcceptedSlot]) -> list[AcceptedSlot]:
-        """Several."""
+        """Redact a list of accepted slots."""
         return [self.slot(record) for record in records]
 
     def write(self, write: LogWrite) -> LogWrite:
-        """What is made durable."""
+        """Redact a log write."""
         return replace(write, slots=tuple(map(self.slot, write.slots)))
 
     def message(self, message: Message) -> Message:
-        """Between nodes."""
+        """Redact a peer message."""
         if self.is_kept:
             return message
         match message:
@@ -137,7 +129,7 @@ class Contents:
         return message
 
     def client_message(self, message: ClientMessage, name: str) -> ClientMessage:
-        """From a client whose name is proved to be this."""
+        """Redact a message from the client with the authenticated identity ``name``."""
         if self.is_kept:
             return message
         match message:
@@ -148,8 +140,10 @@ class Contents:
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:
-        """A secret that is not the one behind the key becomes one that is not, either. The other key is nobody's by
-        name, so that its secret is enough."""
+        """Redact a ``Submit``. The substitute secret matches the substitute key only if the originals matched.
+
+        The substitute key is not bound to a client name, so the secret alone authorizes it.
+        """
         try:
             key = decode_submission(message.submission).key
         except MalformedSubmission:
@@ -159,12 +153,12 @@ class Contents:
         return replace(message, submission=self.submission(message.submission), secret=secret)
 
     def outcome(self, outcome: tuple[bytes, Any, int]) -> tuple[bytes, Any, int]:
-        """What applying a slot told somebody."""
+        """Redact the outcome of an applied submission."""
         if self.is_kept:
             return outcome
-        key, told, weight_bytes = outcome
-        if isinstance(told, Replies):
-            told = replace(told, replies=[bytes(len(reply)) for reply in told.replies])
-        elif isinstance(told, SessionOpened):
-            told = replace(told, key=self.key(told.key))
-        return self.key(key), told, weight_bytes
+        key, message, weight_bytes = outcome
+        if isinstance(message, Replies):
+            message = replace(message, replies=[bytes(len(reply)) for reply in message.replies])
+        elif isinstance(message, SessionOpened):
+            message = replace(message, key=self.key(message.key))
+        return self.key(key), message, weight_bytes

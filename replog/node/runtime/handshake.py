@@ -1,7 +1,4 @@
-"""Who is let in over a link, and what a node says of itself to whoever greets it.
-
-Never: trust what a greeting says beyond what it proves.
-"""
+"""Decide whether to accept a connection's ``Hello``, and build the ``Welcome`` that answers it."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ from replog.wire.principal import Principal
 
 
 class PeerMemory(Protocol):
-    """Remembers which peers were met, and how the cluster began."""
+    """Durable storage for the incarnations of known peers and for the cluster's genesis."""
 
     def refusal_of(self, node: NodeId, incarnation: bytes) -> str: ...
 
@@ -34,7 +31,7 @@ class PeerMemory(Protocol):
 
 
 class Handshake:
-    """The door of one node."""
+    """Validates the handshakes of one node's peers and clients."""
 
     def __init__(
         self,
@@ -50,63 +47,65 @@ class Handshake:
         self.memory = memory
         self._driver = driver
         self._links = links
-        self._reach = driver.following.reach
+        self._address_book = driver.peer_handler.address_book
 
     def refusal_of(self, hello: Hello) -> str:
-        """Empty, or the reason why whoever says this hello is refused."""
+        """Return the reason to refuse the sender of ``hello``, or an empty string to accept it."""
         own = self._identity
         if not hello.node and not hello.cluster:
             return ""
         restored = self._driver.applier.restored
         if restored is not None and hello.cluster == restored.cluster:
             return (
-                f"cluster {own.cluster.hex()} has taken the place of {hello.cluster.hex()}: it was restored from what "
-                f"that one had at slot {restored.slot:,}, and what it did later is not here. Look at what is, then "
-                "connect anew"
+                f"cluster {own.cluster.hex()} has replaced {hello.cluster.hex()}: it was restored from a backup taken "
+                f"at slot {restored.slot:,}, and later commands are lost. Check the current state, then create a new "
+                "client"
             )
         if hello.cluster != own.cluster:
             advice = (
                 "; one of the two has a wrong address"
                 if hello.node
-                else ", whose place it may have taken: look at what is there, then make a new client"
+                else ", which it may have replaced: check the current state, then create a new client"
             )
             return f"{node_name(own.node)} belongs to cluster {own.cluster.hex()}, not {hello.cluster.hex()}{advice}"
         if not hello.node:
             return ""
         peer = NodeId(hello.node)
-        refusal = self._reach.refusal_of(peer, hello.incarnation, hello.version)
+        refusal = self._address_book.refusal_of(peer, hello.incarnation, hello.version)
         if refusal:
             return refusal
         differs = difference(self._terms, hello.terms)
         if differs:
             return (
-                f"{node_name(peer)} and {node_name(own.node)} would make different states of one log: {differs}; run "
+                f"{node_name(peer)} and {node_name(own.node)} would compute different states: {differs}; run "
                 "the same release, the same Python and the same [sessions] on all members"
             )
-        return self.stranger(peer, hello.lineage) or self.memory.refusal_of(peer, hello.incarnation)
+        return self.lineage_refusal(peer, hello.lineage) or self.memory.refusal_of(peer, hello.incarnation)
 
-    def stranger(self, peer: NodeId, theirs: Lineage) -> str:
-        """Empty, or why ``peer`` is of another cluster with the same name.
+    def lineage_refusal(self, peer: NodeId, theirs: Lineage) -> str:
+        """Return why ``peer`` belongs to another cluster with the same name, or an empty string.
 
-        Who does not know how its own began hears those of one alone: it would learn a part of its log from each.
+        A node that does not know its own genesis yet accepts peers of only one lineage. Otherwise it could mix the logs
+        of two clusters.
         """
-        heard = {self._identity.node: self._lineage}
+        lineages = {self._identity.node: self._lineage}
         if not self._lineage.genesis:
-            heard |= {other: link.lineage for other, link in self._links.items() if other != peer}
-        return next(filter(None, (known.refusal_of(node, peer, theirs) for node, known in heard.items())), "")
+            lineages |= {other: link.lineage for other, link in self._links.items() if other != peer}
+        return next(filter(None, (known.refusal_of(node, peer, theirs) for node, known in lineages.items())), "")
 
     @property
     def _lineage(self) -> Lineage:
         return Lineage.of(self._driver.applier.genesis, self._driver.replica.membership)
 
     def opened(self, client: int, principal: Principal) -> ClientOpened:
-        """What the driver hears of a client that was let in."""
-        return ClientOpened(client, _proved(principal), roles_of(principal, self._config.access))
+        """Return the driver event for an accepted client, with its authenticated name and its roles."""
+        return ClientOpened(client, _authenticated_name(principal), roles_of(principal, self._config.access))
 
     def welcome(self, refusal: str, principal: Principal, node: int) -> Welcome:
-        """What to answer to a hello, of ``node`` or of a client (0).
+        """Return the reply to a ``Hello`` from peer ``node``, or from a client if ``node`` is 0.
 
-        While links without TLS are let in no client is told its name: its sessions go on where it comes without.
+        While plaintext connections are allowed, a client is not told its authenticated name, so that its sessions
+        continue if it reconnects without TLS.
         """
         own, config, restored = self._identity, self._config, self._driver.applier.restored
         return Welcome(
@@ -114,17 +113,17 @@ class Handshake:
             own.node,
             own.incarnation,
             refusal,
-            self._reach.told,
+            self._address_book.told,
             min(config.node.command_bytes_max + ENVELOPE_BYTES, config.paxos.batch_bytes_max),
             self._terms,
-            self._reach.version,
+            self._address_book.version,
             restored.cluster if restored else b"",
-            _proved(principal) if is_encrypted(self._config) else "",
+            _authenticated_name(principal) if is_encrypted(self._config) else "",
             self._driver.replica.peers.remembered(NodeId(node), self.memory.incarnation_of(NodeId(node))),
             self._driver.replica.is_leading,
             self._lineage,
         )
 
 
-def _proved(principal: Principal) -> str:
+def _authenticated_name(principal: Principal) -> str:
     return str(principal) if principal.kind else ""

@@ -1,4 +1,4 @@
-"""Sends the requests that ``identity_check`` needs, and turns each result into an event.
+"""Send the requests that ``identity_check`` needs, and convert each result to a driver event.
 
 The request is an ordinary status request, so peers of earlier releases answer it too.
 """

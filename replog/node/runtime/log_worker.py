@@ -1,16 +1,13 @@
-"""The log's threads: writes, reads for peers, the scrub and the watch of its space, beside the node's turns.
+"""Run log I/O off the event loop: writes, catch-up reads for peers, scrubbing and free-space checks.
 
-It brings what they say onto the event loop, as events. It decides nothing: which slots may go, and what a damaged one
-means, the core says.
-
-Never: hold a message back or send one; touch the replica.
+Results are delivered to the driver as events. The Paxos core decides which slots may be compacted and how to handle a
+corrupt one.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
 
 import trio
 
@@ -28,36 +25,38 @@ from replog.storage.log.writer import LogWriter, WriterStatistics
 from .threads import in_thread
 
 SCRUB_SLOTS = 64
-"""Verified at a time: the interpreter is held for well under a millisecond."""
-
-
-class Turns(Protocol):
-    """The node, on the event loop's thread."""
-
-    def put(self, event: Event) -> None:
-        """For its next turn."""
-
-    def put_at_once(self, event: Event) -> None:
-        """For a turn that is taken now."""
-
-    def fail(self, error: BaseException) -> None: ...
-
-    def is_full(self) -> bool:
-        """As far as the node knows from elsewhere."""
-
-    @property
-    def log(self) -> EventLog:
-        """Taken from any thread."""
+"""The number of slots verified per scrub step. A step holds the GIL for well under a millisecond."""
 
 
 class LogPort:
-    """Runs as tasks of the node's nursery, and as the writer's thread; satisfies ``driver.LogPort``."""
+    """Implements ``ports.LogPort`` with a writer thread and trio tasks.
 
-    def __init__(self, store: LogStore, config: ReplicaConfig, node: Turns) -> None:
+    Args:
+        log: Receives warnings, from any thread. The callbacks below run on the event loop's thread.
+        put: Queues an event for the driver's next turn.
+        put_at_once: Queues an event and runs a turn immediately.
+        fail: Stops the node with an error.
+        is_state_full: Returns whether the state store has run out of space.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        config: ReplicaConfig,
+        log: EventLog,
+        *,
+        put: Callable[[Event], None],
+        put_at_once: Callable[[Event], None],
+        fail: Callable[[BaseException], None],
+        is_state_full: Callable[[], bool],
+    ) -> None:
         self._store = store
-        self._log = node.log
+        self._log = log
         self._options = options = config.node
-        self._node = node
+        self._put = put
+        self._put_at_once = put_at_once
+        self._fail = fail
+        self._is_state_full = is_state_full
         self._token: trio.lowlevel.TrioToken | None = None
         self._is_closed = False
         self._is_forked_off = False
@@ -75,49 +74,49 @@ class LogPort:
         self._slot_reads: deque[ReadSlots] = deque()
         self._has_slot_reads = trio.Event()
 
-    # --- life ---
+    # --- lifecycle ---
 
     def start(self) -> None:
-        """Start the writer; from inside the event loop."""
+        """Start the writer thread. Must be called from the event loop."""
         self._token = trio.lowlevel.current_trio_token()
         self._writer.start()
 
     def abandon(self) -> None:
-        """The node has failed: begin no other write, and let nothing rest on the one under way."""
+        """Stop writing after a node failure. The write in flight is never reported as durable."""
         self._writer.abandon()
 
     def on_forked(self) -> None:
-        """This is a child: the log is the parent's, and nothing is written."""
+        """Disable writes in a forked child process, because the log belongs to the parent."""
         self._is_forked_off = True
 
     def close(self) -> None:
-        """Finish what was submitted, and bring it to the log; what it leads to is not done any more."""
+        """Finish the submitted writes and close the writer. Their completions are not delivered to the driver."""
         self._is_closed = True
         self._writer.close()
         if self._failure_at_end is not None:
-            self._node.fail(self._failure_at_end)
+            self._fail(self._failure_at_end)
 
     async def run(self) -> None:
-        """Read, scrub and watch until cancelled."""
+        """Serve peer reads, scrub the log and check free space until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._read_forever)
             nursery.start_soon(self._scrub_forever)
             nursery.start_soon(self._watch_space_forever)
 
     def _on_loop(self, act: Callable[[Event], None], event: Event) -> None:
-        assert self._token is not None, "start() comes before anything else"
+        assert self._token is not None, "start() must be called first"
         self._token.run_sync_soon(act, event)
 
     def _soon(self, event: Event) -> None:
-        """From any thread: for the node's next turn."""
-        self._on_loop(self._node.put, event)
+        """Queue an event for the driver's next turn. Safe to call from any thread."""
+        self._on_loop(self._put, event)
 
     # --- writing ---
 
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
-        """See ``driver.LogPort``. With ``may_wait`` a fast disk's write need not change threads.
+        """Start a log write, and return whether it is already durable.
 
-        Raises ``StorageError`` if a write made at once failed.
+        With ``may_wait``, a write to a fast disk runs on the calling thread, and raises ``StorageError`` if it fails.
         """
         if self._is_forked_off:
             return False
@@ -127,15 +126,15 @@ class LogPort:
         return False
 
     def _on_durable(self, written: Event) -> None:
-        """The turn that lets out what rests on the write needs no task switch."""
+        """Run a turn directly, so that messages held for the write are sent without a task switch."""
         if not self._is_closed:
-            self._node.put_at_once(written)
+            self._put_at_once(written)
 
     def _failed(self, error: BaseException) -> None:
         self._failure_at_end = error
         if not self._is_closed:
             assert self._token is not None
-            self._token.run_sync_soon(self._node.fail, error)
+            self._token.run_sync_soon(self._fail, error)
 
     def statistics(self) -> WriterStatistics:
         return self._writer.statistics()
@@ -147,67 +146,67 @@ class LogPort:
         return self._writer.is_waiting_for_space or self._store.is_nearly_full()
 
     def is_short(self) -> bool:
-        """See ``driver.LogPort``."""
+        """Return whether the log is running short of space."""
         return self._writer.is_waiting_for_space or self._store.is_short()
 
     def compact(self, through: Slot) -> None:
-        """See ``driver.LogPort``."""
+        """Ask the writer thread to compact the log up to ``through``."""
         self._writer.request_compaction(through)
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """See ``driver.LogPort``. The node hears of it by the same road as of what is compacted after it."""
+        """Move the compaction point to an installed snapshot. The completion is ordered with those of compactions."""
         self._writer.request_floor(through, membership, lambda: self._soon(FloorInstalled(through)))
 
     def abstain(self, reason: str) -> None:
-        """See ``ports.LogPort``."""
+        """Durably record that this node must not vote again."""
         self._writer.request_abstention(reason)
 
     async def _watch_space_forever(self) -> None:
-        """Have new commands refused in time, and no longer when there is space again."""
+        """Report when the log becomes nearly full or has space again, so that commands are rejected in time."""
         was_full = False
         while True:
             await trio.sleep(self._options.storage_check_interval_s)
             is_full = self.is_full
             if is_full != was_full:
-                self._node.put(LogFull(is_full))
+                self._put(LogFull(is_full))
             was_full = is_full
-            if is_full or self._node.is_full():
-                self.compact(BEFORE_LOG)  # nothing more may go than before, but what was retained goes
+            if is_full or self._is_state_full():
+                self.compact(BEFORE_LOG)  # drops the retained tail without advancing the compaction limit
 
     # --- reading ---
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
-        """See ``driver.LogPort``."""
+        """Read slots synchronously from the log store."""
         return self._store.read(first, last, slots_max=slots_max, bytes_max=bytes_max)
 
-    def read_for_peer(self, asked: ReadSlots) -> None:
-        """See ``driver.LogPort``; the core asks for one piece a peer at a time."""
-        self._slot_reads.append(asked)
+    def read_for_peer(self, request: ReadSlots) -> None:
+        """Queue a catch-up read. The core has at most one outstanding read per peer."""
+        self._slot_reads.append(request)
         self._has_slot_reads.set()
 
     async def _read_forever(self) -> None:
-        """In a thread: a cold page must not hold up a turn."""
+        """Serve catch-up reads in a thread, so that a page fault does not block the event loop."""
         limiter = trio.CapacityLimiter(1)
         while True:
             await self._has_slot_reads.wait()
             self._has_slot_reads = trio.Event()
             while self._slot_reads:
-                asked = self._slot_reads.popleft()
-                slots = await in_thread(self._read, asked, limiter=limiter)
-                self._node.put(SlotsRead(asked.target, slots))
+                request = self._slot_reads.popleft()
+                slots = await in_thread(self._read, request, limiter=limiter)
+                self._put(SlotsRead(request.target, slots))
 
-    def _read(self, asked: ReadSlots) -> list[AcceptedSlot]:
+    def _read(self, request: ReadSlots) -> list[AcceptedSlot]:
         try:
             return self._store.read(
-                asked.from_slot, asked.through, slots_max=asked.slots_max, bytes_max=asked.bytes_max
+                request.from_slot, request.through, slots_max=request.slots_max, bytes_max=request.bytes_max
             )
         except Damaged as error:
-            self._log.warning("slot_damaged", slot=asked.from_slot, reason=str(error))
-            self._soon(SlotDamaged(asked.from_slot))
+            self._log.warning("slot_damaged", slot=request.from_slot, reason=str(error))
+            self._soon(SlotDamaged(request.from_slot))
             return []
 
     async def _scrub_forever(self) -> None:
-        """Read the chosen log back, piece by piece, so that damage is found while the peers still have the slots."""
+        """Verify the chosen log in small steps, so that corruption is found while peers still have the slots."""
         limiter = trio.CapacityLimiter(1)
         next_slot = Slot(1)
 
@@ -219,4 +218,4 @@ class LogPort:
             next_slot, damaged = await in_thread(scrub, next_slot, limiter=limiter)
             for slot in damaged:
                 self._log.warning("slot_damaged", slot=slot, reason="found by the scrub")
-                self._node.put(SlotDamaged(slot))
+                self._put(SlotDamaged(slot))

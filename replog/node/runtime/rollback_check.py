@@ -1,25 +1,24 @@
-"""Whoever says that this node once had more than it has is asked again, at home.
+"""Verify a peer's claim that this node's disk was rolled back (P9).
 
-A greeting says it first (P9), and until that is settled the driver hears nobody (``following``). Where links are not
-protected anybody can greet in a member's name, and a node that believed him would end for nothing. So the member is
-asked, at the addresses that this node knows for it, until it answers. Over TLS the greeting proves whose it is.
-
-Never: take silence for an answer.
+The claim arrives in a handshake, and the driver ignores all peer messages until it is resolved. Without TLS the
+handshake can be forged, and a false claim would stop the node. So the peer is queried at its known addresses until it
+answers; a timeout never counts as an answer. With TLS the handshake is authenticated and needs no check.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from replog.net.rpc import Answer
-from replog.node.driver.driver import Driver
+from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import EventLog
 from replog.node.interface.events import Event, Remembered
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
+from replog.paxos.replica import Replica
 from replog.paxos.watermark import Watermark
 from replog.wire.client_messages import Status
 from replog.wire.codec import FrameError
@@ -27,70 +26,73 @@ from replog.wire.status import decode_status
 
 ASKED_EACH_S: Final = 0.25
 ASKED_WITHIN_S: Final = 10.0
-"""The way there may be slow, and nothing is lost by waiting."""
+"""The request timeout. It is generous because the network may be slow and waiting is safe."""
 TOLD_EACH_S: Final = 60.0
 
 Ask = Callable[[str], Awaitable[Answer[Status]]]
-"""Asks the node at an address what it had heard of others."""
-
-
-class Asking(Protocol):
-    """The node whose memory it is about."""
-
-    driver: Driver
-
-    @property
-    def log(self) -> EventLog: ...
-
-    def put_at_once(self, event: Event) -> None: ...
+"""Requests, from the node at an address, the watermarks that it has recorded for its peers."""
 
 
 class RollbackCheck:
-    """Of one node: all who doubt its memory are asked at once."""
+    """Concurrently queries all peers that claim that this node has lost data.
 
-    def __init__(self, node: Asking, ask: Ask) -> None:
-        self._node = node
+    Args:
+        peer_handler: Holds the suspected rollbacks and the peers' addresses.
+        deliver: Queues an event for the driver and runs a turn.
+        ask: Sends the request to one address.
+    """
+
+    def __init__(
+        self, replica: Replica, peer_handler: PeerHandler, log: EventLog, deliver: Callable[[Event], None], ask: Ask
+    ) -> None:
+        self._replica = replica
+        self._peer_handler = peer_handler
+        self._log = log
+        self._deliver = deliver
         self._ask = ask
-        self._told_s: dict[NodeId, float] = {}
-        """When a person was told last that there is no answer."""
+        self._warned_s: dict[NodeId, float] = {}
+        """For each peer, the time of the last warning that it does not answer."""
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Query the peers periodically until cancelled."""
         while True:
             await trio.sleep(ASKED_EACH_S)
             async with trio.open_nursery() as nursery:
-                for peer in self._node.driver.following.doubts:
-                    nursery.start_soon(self._ask_back, peer)
+                for peer in self._peer_handler.suspected_rollbacks:
+                    nursery.start_soon(self._verify, peer)
 
-    async def _ask_back(self, peer: NodeId) -> None:
-        """At one address after the other."""
-        way = self._node.driver.following.reach.ways.get(peer)
+    async def _verify(self, peer: NodeId) -> None:
+        """Query ``peer`` at each of its addresses until the suspicion is confirmed or cleared."""
+        route = self._peer_handler.address_book.routes.get(peer)
         problems = []
-        for address in way.addresses if way else ():
+        for address in route.addresses if route else ():
             answer = await self._ask(address)
-            remembered = self._heard_by(peer, answer)
+            remembered = self._watermark_from(peer, answer)
             if remembered is not None:
-                self._node.put_at_once(remembered)
-                doubt = self._node.driver.following.doubts.get(peer)
-                if doubt is None or doubt.had.lack_of(remembered.memory):  # then this node ends
+                self._deliver(remembered)
+                doubt = self._peer_handler.suspected_rollbacks.get(peer)
+                # cleared, or confirmed and the node is stopping
+                if doubt is None or doubt.had.lack_of(remembered.memory):
                     return
-            problem = "another node answers" if remembered is None else "it was started again since it said so"
+            problem = "another node answers" if remembered is None else "the peer has restarted since its claim"
             problems.append(f"{address}: {answer.problem or problem}")
-        self._tell(peer, "; ".join(problems) or "this node knows no address to ask at")
+        self._warn(peer, "; ".join(problems) or "no address is known for this peer")
 
-    def _tell(self, peer: NodeId, reason: str) -> None:
+    def _warn(self, peer: NodeId, reason: str) -> None:
         now_s = trio.current_time()
-        if now_s >= self._told_s.get(peer, -math.inf) + TOLD_EACH_S:
-            self._told_s[peer] = now_s
-            step = "if that stays so, stop this node and run `replog rejoin DIR`"
-            self._node.log.warning("memory_doubted", peer=node_name(peer), reason=reason, next=step)
+        if now_s >= self._warned_s.get(peer, -math.inf) + TOLD_EACH_S:
+            self._warned_s[peer] = now_s
+            step = "if this persists, stop this node and run `replog rejoin DIR`"
+            self._log.warning("memory_doubted", peer=node_name(peer), reason=reason, next=step)
 
-    def _heard_by(self, peer: NodeId, answer: Answer[Status]) -> Remembered | None:
-        """What ``peer`` has heard of this node, as is said where that is at home; None: nobody says anything there, or
-        somebody else does. This node has told it nothing since the doubt began."""
+    def _watermark_from(self, peer: NodeId, answer: Answer[Status]) -> Remembered | None:
+        """Return the watermark that ``peer`` has recorded for this node, or None if ``answer`` is not from that peer.
+
+        This node has acknowledged nothing to the peer since the suspicion began.
+        """
         if answer.reply is None:
             return None
-        replica = self._node.driver.replica
+        replica = self._replica
         own = node_name(replica.node)
         try:
             status = decode_status(answer.reply.report)

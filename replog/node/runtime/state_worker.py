@@ -1,7 +1,4 @@
-"""The thread that performs jobs on the state's disk, beside the node's turns.
-
-Never: decide what to do next (``state_jobs`` does).
-"""
+"""Run the state store's jobs in a worker thread. ``state_jobs`` decides which job runs next."""
 
 from __future__ import annotations
 
@@ -17,12 +14,7 @@ from .threads import in_thread
 
 
 class StatePort:
-    """Performs one job at a time; satisfies ``driver.StatePort``.
-
-    Parameters
-    ----------
-    put: takes the event that follows.
-    """
+    """Implements ``ports.StatePort``. It runs one job at a time and passes each ``StateJobDone`` to ``put``."""
 
     def __init__(self, store: StateStore, put: Callable[[Event], None]) -> None:
         self._store = store
@@ -31,13 +23,13 @@ class StatePort:
         self._job: Job | None = None
 
     def perform(self, job: Job) -> None:
-        """See ``driver.StatePort``."""
+        """Schedule a job. The previous job must have finished."""
         assert self._job is None, (job, self._job)
         self._job = job
         self._has_job.set()
 
     async def run(self) -> None:
-        """Perform what is asked until cancelled; a job that is under way then is finished."""
+        """Run jobs until cancelled. A job that is in flight at cancellation runs to completion."""
         limiter = trio.CapacityLimiter(1)
         while True:
             await self._has_job.wait()
@@ -49,6 +41,6 @@ class StatePort:
                 done = StateJobDone(job, result, None)
             except Exception as error:
                 done = StateJobDone(job, None, error)
-            await trio.lowlevel.checkpoint_if_cancelled()  # a node that has failed meanwhile does not hear of it
+            await trio.lowlevel.checkpoint_if_cancelled()  # do not deliver the result to a node that has failed
             self._job = None
             self._put(done)

@@ -1,9 +1,7 @@
-"""Work in a thread beside the node's turns, also while the machine has no thread to give.
+"""Run blocking work in a thread, and retry if the operating system cannot start one.
 
-Work that has begun is waited for, whoever is cancelled meanwhile: a disk's job must not end when nobody listens. In a
-child that is forked off its thread is not there, so there nobody waits.
-
-Never: begin a piece of work twice.
+The caller waits for started work even when it is cancelled, so that a disk job never finishes unobserved. The exception
+is a forked child process, in which the thread does not exist. Work is never started twice.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ _NO_THREAD_PAUSE_S = 0.1
 
 @trio.lowlevel.enable_ki_protection
 async def in_thread(work: Callable[..., _T], *arguments: Any, limiter: trio.CapacityLimiter) -> _T:
-    """What ``work`` returns or raises; where no thread can be started, nothing was begun, and it is tried again."""
+    """Call ``work`` in a thread and return its result. If no thread can be started, wait and try again."""
     async with limiter:
         while True:
             waiting = _Waiting()
@@ -39,7 +37,7 @@ async def in_thread(work: Callable[..., _T], *arguments: Any, limiter: trio.Capa
 
 
 class _Waiting:
-    """A task that waits for a thread."""
+    """A trio task that is waiting for a thread's result."""
 
     def __init__(self) -> None:
         self._task = trio.lowlevel.current_task()
@@ -55,7 +53,7 @@ class _Waiting:
         return result
 
     def deliver(self, result: Any) -> None:
-        """On the thread, with what has come of it."""
+        """Pass the outcome to the waiting task. Called on the worker thread."""
         with suppress(trio.RunFinishedError):
             self._loop.run_sync_soon(self._end, result)
 
@@ -70,8 +68,8 @@ class _Waiting:
             trio.lowlevel.reschedule(self._task, *result)
 
     def on_forked(self) -> None:
-        """See ``forking.Owned``; whoever was cancelled before is let go now."""
+        """Allow cancellation in a forked child, and release the task now if it was already cancelled."""
         self._is_alone = True
-        with suppress(RuntimeError):  # the loop is another thread's, which is not there either
+        with suppress(RuntimeError):  # the event loop belongs to another thread, which the child lacks too
             if self._cancel is not None and trio.lowlevel.current_trio_token() is self._loop:
                 self._end()

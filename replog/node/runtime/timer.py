@@ -1,7 +1,4 @@
-"""The alarm of a node: the driver says when it wants a turn, though nothing may happen before.
-
-Never: ring for what has happened; whoever puts an event in wakes the node himself.
-"""
+"""The timer that wakes a node at the driver's next deadline. Events wake the node without it."""
 
 from __future__ import annotations
 
@@ -12,21 +9,16 @@ import trio
 
 
 class Alarm:
-    """Set anew after each turn.
-
-    Parameters
-    ----------
-    ring: called when the time has come.
-    """
+    """A timer that calls ``ring`` at its deadline. The node resets it after each turn."""
 
     def __init__(self, ring: Callable[[], None]) -> None:
         self._ring = ring
         self._scope = trio.CancelScope()
         self.at_s = 0.0
-        """On the event loop's clock."""
+        """The deadline, on trio's clock."""
 
     def set(self, at_s: float) -> None:
-        """Earlier or later: to move it costs far less than one that rings for nothing."""
+        """Move the deadline earlier or later. Moving it costs far less than a needless wakeup."""
         self.at_s = at_s
         self._scope.deadline = at_s
 

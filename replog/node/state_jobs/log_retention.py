@@ -1,9 +1,7 @@
-"""Nodes that were sent a whole state and go on from there: the log above what each of them has stays.
+"""Retain the log that a peer needs in order to catch up after it has received a snapshot.
 
-Else it would be gone before they have it, and they would begin another, larger state, for as long as commands are
-written. It stays until a node has caught up, as long as it is linked and comes further.
-
-Never: keep the log for a node that has to begin anew anyway.
+Otherwise, under continuous writes, the log could be compacted first and the peer would fetch snapshots forever. The log
+is retained while the peer is connected and making progress, but not for a peer that needs a new snapshot anyway.
 """
 
 from __future__ import annotations
@@ -14,23 +12,25 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.replica import Replica
 
 STEP_IDLES_MAX: Final = 6
-"""For so many times ``idle_max_s`` a node that is linked need not come further: it installs the state, or is sent a
-long piece of the log."""
+"""A connected peer may make no progress for this many times ``idle_max_s``, because it may be installing the snapshot
+or receiving a large batch of slots.
+"""
 
 
 class _Step(NamedTuple):
-    """How far a node had come when it was seen to come further."""
+    """A peer's position when it last made progress."""
 
     held_through: Slot
     at_s: float
     sent_in: int
-    """``Peer.asked_round`` then: what had been sent by then may be on its way for long."""
+    """``Peer.asked_round`` at that time. Data sent before that round may still be in transit."""
 
 
 class LogRetention:
-    """Each node is looked at when the log is to be shortened.
+    """Tracks the catch-up progress of peers that have received a snapshot. It is polled before each compaction.
 
-    ``idle_max_s``: so long the log is kept for a node whose link is closed.
+    Args:
+        idle_max_s: How long to retain the log for a disconnected peer.
     """
 
     def __init__(self, replica: Replica, idle_max_s: float) -> None:
@@ -39,12 +39,12 @@ class LogRetention:
         self._steps: dict[NodeId, _Step] = {}
 
     def on_state_sent(self, node: NodeId, applied_through: Slot, now_s: float) -> None:
-        """The last chunk has left."""
+        """Start retaining the log for a peer that has been sent the last chunk of a snapshot."""
         if (peer := self._replica.peers.get(node)) is not None:
             self._steps[node] = _Step(applied_through, now_s, peer.asked_round)
 
     def held_through(self, through: Slot, now_s: float) -> Slot:
-        """Up to where all of them have the log, at most ``through``."""
+        """Return the last slot that all tracked peers have, at most ``through``."""
         if not self._steps:
             return through
         for node, step in list(self._steps.items()):

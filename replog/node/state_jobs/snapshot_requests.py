@@ -1,7 +1,4 @@
-"""Who waits for a piece of the state: nodes that install it, and clients that save it.
-
-Never: grow with what one of them asks; let one that asks much keep another one waiting.
-"""
+"""A bounded, round-robin queue of snapshot chunk requests from peers and backup clients."""
 
 from __future__ import annotations
 
@@ -13,44 +10,44 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 
 SAVERS_MAX: Final = 4
-"""Clients that wait at the same time; one more takes the place of whoever waits longest."""
+"""The maximum number of waiting backup clients. One more evicts the client that has waited longest."""
 SAVER_ASKS_MAX: Final = 2
-"""Pieces that a client may wait for: the next one is made while it takes one in. A node asks for one at a time."""
+"""The maximum number of queued requests per client. Two allow pipelining; a peer requests one chunk at a time."""
 
 
 class SnapshotRequests:
-    """In the order in which they have their turn."""
+    """The pending chunk requests, grouped by requester in service order."""
 
     def __init__(self) -> None:
         self.waiting: dict[NodeId | ClientLink, list[Asked]] = {}
-        """Not to be changed from outside."""
+        """The requests of each requester; read-only for callers."""
 
-    def add(self, asked: Asked) -> None:
-        """It wants this, too; of what it asked before, the oldest goes if that is too much: it has forgotten it."""
-        asks = self.waiting.setdefault(asked.target, [])
-        if asked not in asks:
-            asks.append(asked)
-        del asks[: -SAVER_ASKS_MAX if isinstance(asked, SendPiece) else -1]
-        savers = [target for target, (first, *_) in self.waiting.items() if isinstance(first, SendPiece)]
-        if len(savers) > SAVERS_MAX:
-            del self.waiting[savers[0]]
+    def add(self, request: Asked) -> None:
+        """Queue a request. If the requester is at its limit, drop its oldest request, which it has abandoned."""
+        requests = self.waiting.setdefault(request.target, [])
+        if request not in requests:
+            requests.append(request)
+        del requests[: -SAVER_ASKS_MAX if isinstance(request, SendPiece) else -1]
+        clients = [target for target, (first, *_) in self.waiting.items() if isinstance(first, SendPiece)]
+        if len(clients) > SAVERS_MAX:
+            del self.waiting[clients[0]]
 
     def take(self) -> Asked:
-        """What is done next; whoever wants more waits behind the others."""
+        """Remove and return the next request. A requester with further requests moves to the back."""
         target = next(iter(self.waiting))
-        asked, *more = self.waiting.pop(target)
+        request, *more = self.waiting.pop(target)
         if more:
             self.waiting[target] = more
-        return asked
+        return request
 
     def put_off(self, target: NodeId | ClientLink, snapshot: bytes, position: int) -> None:
-        """It takes more than one turn, and goes on behind the others; a node may have asked anew meanwhile."""
+        """Requeue an unfinished request at the back, unless it is from a peer that has since sent a new one."""
         if not isinstance(target, int):
             self.add(SendPiece(target, snapshot, position))
         elif target not in self.waiting:
             self.add(SendChunk(target, snapshot, position))
 
-    def give_back(self, asked: Asked) -> None:
-        """It could not be done yet, and comes first; unless its asker has asked again meanwhile."""
-        if asked.target not in self.waiting:
-            self.waiting = {asked.target: [asked], **self.waiting}
+    def give_back(self, request: Asked) -> None:
+        """Requeue a request at the front, unless its requester has since sent a new one."""
+        if request.target not in self.waiting:
+            self.waiting = {request.target: [request], **self.waiting}

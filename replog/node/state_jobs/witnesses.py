@@ -1,7 +1,4 @@
-"""What a node does for witnesses, which keep the log and no state.
-
-Never: give one a row of the state.
-"""
+"""Support for witnesses, which store the log but no state. A witness is never sent rows of the state."""
 
 from __future__ import annotations
 
@@ -25,9 +22,10 @@ REASON: Final = "this node is a witness: it keeps the log and no state"
 
 
 def is_misplaced(state: Path, log: LogStore) -> bool:
-    """Whether the folder ``state`` is a witness's, and its node a member that is to keep one: it had another name then.
+    """Return whether the ``state`` directory was a witness's although the node is now a full member.
 
-    There is nothing but a position in it. The node begins without, and fetches a state as anybody does who lost his.
+    This happens when the node had another id before. The directory holds only a position, so the node starts without a
+    state and fetches a snapshot.
     """
     try:
         with records_beside(state) as records:
@@ -35,14 +33,14 @@ def is_misplaced(state: Path, log: LogStore) -> bool:
                 return False
             members = newest(log.recover().membership, read_membership(records))
     except (StorageError, OSError):
-        return False  # whoever opens it says what is wrong
+        return False  # the error is reported when the store is opened
     return log.identity.node in {*members.members} - {*members.witnesses}
 
 
 def floor_chunk(replica: Replica, store: StateStore, witness: NodeId, log_time_ms: int) -> SnapshotChunk | None:
-    """What a witness installs in the place of a state: where its log goes on, and who the members are there.
+    """Return the empty snapshot that tells a witness where its log continues and who the members are.
 
-    None: it may not go on yet, and asks again.
+    Returns None if the witness may not skip ahead yet; it will ask again.
     """
     floor = replica.floor_for(witness, store.installed_through)
     if floor == BEFORE_LOG:

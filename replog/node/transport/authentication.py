@@ -1,8 +1,7 @@
-"""What a node's links have to prove: TLS as it is set, and a certificate that fits what is said over them.
+"""Authenticate a node's connections: enforce the TLS mode, and match certificates against the claimed node id.
 
-What a certificate allows its holder to do is not decided here, but by whoever asks a link for its ``principal``.
-
-Never: take anybody for a node that he does not prove to be, unless links without TLS are let in.
+``interface.authorization`` decides what an authenticated identity may do. A node id is accepted without proof only if
+plaintext connections are allowed.
 """
 
 from __future__ import annotations
@@ -24,27 +23,28 @@ TLS_ONLY: Final = (
 
 
 class Trust:
-    """Of one node.
+    """One node's TLS credentials and authentication policy.
 
-    Raises
-    ------
-    ConfigError: the files of ``options`` can't be used.
+    Raises:
+        ConfigError: The certificate or key files in ``options`` are unusable.
     """
 
     def __init__(self, options: TlsOptions) -> None:
         self.credentials = None if options.mode == "off" else Credentials(options, is_of_node=True)
         self._plain_next: set[str] = set()
-        """Where a peer hung up when TLS began."""
+        """The addresses to dial without TLS next, because the peer there closed the connection during the TLS
+        handshake.
+        """
 
     @property
     def shown(self) -> Credentials | TlsOptions:
-        """With what this node asks others: never with files as they are at the moment, which may be half copied."""
+        """The credentials for this node's own requests. The files are not re-read, because they may be half copied."""
         return self.credentials or TLS_OFF
 
     async def on_accepted(self, link: Link) -> None:
-        """Somebody has dialled this node: it shakes hands if TLS comes. Whoever is not let in is told why.
+        """Perform the TLS handshake on an accepted connection if the other end starts one, and verify its certificate.
 
-        Raises ``Untrusted``, ``LinkClosed`` and ``FrameError``.
+        A refused caller is told why. Raises ``Untrusted``, ``LinkClosed`` or ``FrameError``.
         """
         if self.credentials is None:
             return
@@ -60,32 +60,32 @@ class Trust:
             raise Untrusted("it speaks no TLS, and [tls] mode is required here: give it a certificate")
 
     async def on_dialled(self, link: Link, peer: NodeId) -> None:
-        """This node has dialled a peer, and is to find no other one. Raises ``Untrusted`` and ``LinkClosed``.
+        """Secure a connection that this node dialed, and verify that ``peer`` answered.
 
-        A peer is dialled until there is a link. So while both ways are accepted they take turns at each of its
-        addresses; see ``dialing.greet``.
+        If both TLS and plaintext are allowed, redials alternate between them at each address. Raises ``Untrusted`` or
+        ``LinkClosed``.
         """
-        credentials, place = self.credentials, link.peer_address
+        credentials, address = self.credentials, link.peer_address
         if credentials is None:
             return
-        if place in self._plain_next:
-            self._plain_next.discard(place)
+        if address in self._plain_next:
+            self._plain_next.discard(address)
             return
         try:
             await secure_dialled(link, credentials)
         except Untrusted as error:
             if isinstance(error.__cause__, HungUp) and not credentials.is_required:
-                self._plain_next.add(place)
+                self._plain_next.add(address)
             raise
         if why := impostor(link.principal, peer):
             raise Untrusted(why)
 
     def refusal_of(self, link: Link, hello: Hello) -> str:
-        """Empty, or why whoever says this hello is not who he says. Any certificate will do for a client."""
+        """Return why the certificate does not match the node id in ``hello``, or an empty string. Clients pass."""
         return impostor(link.principal, NodeId(hello.node)) if hello.node else ""
 
 
 async def _refuse(link: Link, refusal: str) -> None:
-    """Whoever proves nothing hears nothing else of this cluster."""
-    await link.receive()  # closed over unread bytes, a link would take the answer with it
+    """Send a refusal that reveals nothing about the cluster to an unauthenticated caller."""
+    await link.receive()  # closing a socket with unread data resets it and discards the reply
     link.write(encode_frame(Kind.WELCOME, Welcome(b"", 0, b"", refusal)))

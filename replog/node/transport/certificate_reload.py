@@ -1,11 +1,9 @@
-"""Certificates that change while a node runs: its files are looked at now and then, and whenever it is told to.
+"""Reload a node's certificates while it runs, periodically and on request.
 
-New links show and believe what was read last. Links that stand were proved by the authorities of their time, so where
-these are others now, each link is made anew: a retired authority then speaks for nobody. Peers come one after the
-other, so that there is a quorum all the while, and clients, which come again by themselves, some at a time. Links over
-which nobody has greeted yet end first: who shook hands before could else wait with his greeting, and stay.
-
-Never: end a node, or a link, for files that can't be used.
+New connections use the latest files. If the certificate authorities have changed, all existing connections are
+reopened, so that a retired CA no longer grants access. Connections still in their handshake are closed first, because
+they could otherwise delay it and survive. Peers follow one at a time to preserve the quorum, and then clients, which
+reconnect by themselves. Unusable files never stop the node or close a connection.
 """
 
 from __future__ import annotations
@@ -29,18 +27,18 @@ from .connection_limits import ConnectionLimiter
 FILES_LOOK_S: Final = 30.0
 WARN_DAYS: Final = 14
 _RELINK_S: Final = 5.0
-"""So long a peer is waited for before the next one's link is made anew."""
+"""How long to wait for one peer to reconnect before resetting the next peer's connection."""
 _CLIENT_PAUSE_S: Final = 0.005
 _DAY_S: Final = 86_400
 
 
 class Links(Protocol):
-    """All links of a node."""
+    """The part of ``Transport`` that certificate reloading uses."""
 
     counts: Counter[str]
     links: set[Link]
     peer_links: Mapping[NodeId, Link]
-    places: ConnectionLimiter
+    limiter: ConnectionLimiter
     trust: Trust
 
     @property
@@ -50,7 +48,7 @@ class Links(Protocol):
 
 
 class CertificateReloader:
-    """Looks after the files of one node."""
+    """Watches one node's certificate files, and warns before the certificate expires."""
 
     def __init__(self, links: Links, log: EventLog) -> None:
         self._credentials = links.trust.credentials
@@ -59,15 +57,15 @@ class CertificateReloader:
         self._is_wanted = trio.Event()
         self._warned_at_s = -float("inf")
         self._refused: object = None
-        """What the files were like when it was said that they can't be used."""
+        """The state of the files when they were last reported as unusable, to avoid repeating the warning."""
 
     def look_now(self) -> None:
-        """Whoever changed the files need not wait, and is told what is wrong with them."""
+        """Request an immediate reload. An error is logged even if it was logged before."""
         self._refused = None
         self._is_wanted.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Reload the files periodically until cancelled."""
         if self._credentials is None:
             await trio.sleep_forever()
             return
@@ -76,9 +74,9 @@ class CertificateReloader:
             with trio.move_on_after(FILES_LOOK_S):
                 await self._is_wanted.wait()
             self._is_wanted = trio.Event()
-            await self._look(self._credentials)
+            await self._reload(self._credentials)
 
-    async def _look(self, credentials: Credentials) -> None:
+    async def _reload(self, credentials: Credentials) -> None:
         try:
             change = credentials.reload()
         except ConfigError as error:
@@ -91,27 +89,27 @@ class CertificateReloader:
             self._log.info("certificates_renewed", valid_until=credentials.valid_until.isoformat())
             self._warned_at_s = -float("inf")
         if change == "other authorities":
-            await self._make_links_anew()
+            await self._reconnect_all()
 
     def _warn(self, credentials: Credentials) -> None:
-        """Once a day while it is about to expire."""
+        """Log a warning once a day while the certificate is close to expiry."""
         left = credentials.valid_until - datetime.now(UTC)
         now_s = trio.current_time()
         if left.days < WARN_DAYS and now_s > self._warned_at_s + _DAY_S:
             self._warned_at_s = now_s
             self._log.warning("certificate_expires", days_left=left.days)
 
-    async def _make_links_anew(self) -> None:
+    async def _reconnect_all(self) -> None:
         links = self._links
-        for link in links.links - {*links.peer_links.values(), *links.places.clients}:
+        for link in links.links - {*links.peer_links.values(), *links.limiter.clients}:
             link.close()
         for peer in sorted(self._links.peers_connected):
             self._links.reset(peer)
             with trio.move_on_after(_RELINK_S):
-                while peer in self._links.peers_connected:  # noqa: ASYNC110 - its reader ends first
+                while peer in self._links.peers_connected:  # noqa: ASYNC110 - until the old reader task ends
                     await trio.sleep(_CLIENT_PAUSE_S)
-                while peer not in self._links.peers_connected:  # noqa: ASYNC110 - whoever dials, at either end
+                while peer not in self._links.peers_connected:  # noqa: ASYNC110 - until either end reconnects
                     await trio.sleep(_CLIENT_PAUSE_S)
-        for link in self._links.places.clients:
+        for link in self._links.limiter.clients:
             link.close()
             await trio.sleep(_CLIENT_PAUSE_S)

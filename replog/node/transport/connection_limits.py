@@ -1,14 +1,12 @@
-"""Places for links: so many that the process never runs out of descriptors, and some that clients can't take.
+"""Limit connections so that the process never runs out of file descriptors and clients cannot lock out peers.
 
-A link is first a guest: nobody knows yet whether a client, a peer or a stranger is behind it. There are places for some
-guests. Where all are taken, one goes of the address that has the most, the one that has said nothing for longest: so
-whoever greets at once is always heard.
+A new connection is *pending* (a "guest") until its handshake ends. When the pending limit is reached, the oldest
+pending connection of the host that has the most is closed, so a caller that completes its handshake promptly always
+gets in.
 
-Then it is a peer, which needs nobody's leave (there is one link a member), a client, for which there are as many places
-as are left, shared by names and addresses, or a visitor, who asks one question and goes: where clients have all places,
-visitors have a few of their own, and the oldest goes for the newest.
-
-Never: look at what is said.
+After the handshake, a peer needs no slot, because each member has one connection. Clients share the remaining slots by
+identity and address. One-shot connections ("visitors"), which send a single request, have a few extra slots for when
+the client slots are full; the newest evicts the oldest.
 """
 
 from __future__ import annotations
@@ -28,19 +26,18 @@ from replog.process.resources import (
 )
 
 VISITORS_MAX: Final = 16
-_GUESTS_MAX: Final = 256
+_PENDING_MAX: Final = 256
 _LINKS_A_MEMBER: Final = 3
-"""One that is used, one that replaces it, and one that is dialled."""
+"""Descriptors reserved per member: the active connection, its replacement and one being dialed."""
 
 
 @attrs.frozen(kw_only=True)
-class PlaceCount:
-    """How many links of each kind fit beside the files that are open.
+class ConnectionLimits:
+    """The connection limits that fit within the process's file descriptor limit.
 
-    Parameters
-    ----------
-    clients_wanted: as it is set.
-    descriptors: the limit of open files they were counted for.
+    Attributes:
+        clients_wanted: The configured ``connections_max``.
+        descriptors: The file descriptor limit that the other values were computed for.
     """
 
     clients_wanted: int
@@ -50,25 +47,25 @@ class PlaceCount:
     descriptors: int
 
     def lacks(self) -> Iterator[str]:
-        """What is too small, in words."""
+        """Yield a warning if the descriptor limit allows fewer clients than configured."""
         if self.clients < self.clients_wanted:
             needed = self.descriptors + self.clients_wanted - self.clients
             yield (
-                f"its limit of open files ({self.descriptors:,}) leaves places for {self.clients:,} clients, not for "
+                f"its limit of open files ({self.descriptors:,}) allows {self.clients:,} clients, fewer than "
                 f"connections_max ({self.clients_wanted:,}); raise it to {needed:,} (LimitNOFILE, ulimit -n)"
             )
 
 
 def _reserve(member_count: int) -> int:
-    """Descriptors that are no client's and no guest's."""
+    """Return the number of descriptors reserved for files, peers and one-shot connections."""
     return descriptors_open() + FILES_RESERVE + _LINKS_A_MEMBER * member_count + VISITORS_MAX
 
 
-def count_places(clients_wanted: int, member_count: int, descriptors: int) -> PlaceCount:
-    """How the links of a node would share this many descriptors."""
+def compute_connection_limits(clients_wanted: int, member_count: int, descriptors: int) -> ConnectionLimits:
+    """Divide a file descriptor limit between the kinds of connection."""
     left = max(2, descriptors - _reserve(member_count))
-    guests = max(1, min(_GUESTS_MAX, left // 8))
-    return PlaceCount(
+    guests = max(1, min(_PENDING_MAX, left // 8))
+    return ConnectionLimits(
         clients_wanted=clients_wanted,
         clients=max(1, min(clients_wanted, left - guests)),
         guests=guests,
@@ -77,46 +74,49 @@ def count_places(clients_wanted: int, member_count: int, descriptors: int) -> Pl
     )
 
 
-def take_places(clients_wanted: int, member_count: int) -> PlaceCount:
-    """Count the places for this process. Only a dedicated process raises its limit of open files for them."""
-    wanted = clients_wanted + _GUESTS_MAX + _reserve(member_count)
-    return count_places(clients_wanted, member_count, take_descriptors(wanted))
+def reserve_connection_limits(clients_wanted: int, member_count: int) -> ConnectionLimits:
+    """Return this process's connection limits. Only a dedicated process raises its descriptor limit for them."""
+    wanted = clients_wanted + _PENDING_MAX + _reserve(member_count)
+    return compute_connection_limits(clients_wanted, member_count, take_descriptors(wanted))
 
 
 def lacks_here(clients_wanted: int, member_count: int, stored_bytes: int) -> list[str]:
-    """What would be too small for a node that is started here, whose stores have this size."""
-    return [*count_places(clients_wanted, member_count, descriptors_to_come()).lacks(), *small_limits(stored_bytes)]
+    """Return the resource limits that would be too low for a node started here with stores of this size."""
+    return [
+        *compute_connection_limits(clients_wanted, member_count, descriptors_to_come()).lacks(),
+        *small_limits(stored_bytes),
+    ]
 
 
-class _Shared:
-    """Links of one kind, by whose they are. Where there are too many, the one who has the most has one too many."""
+class _ConnectionsByOwner:
+    """A set of connections grouped by owner. Eviction takes from the owner that has the most."""
 
     def __init__(self) -> None:
         self._of: dict[str, dict[Link, None]] = {}
-        self._whose: dict[Link, str] = {}
+        self._owners: dict[Link, str] = {}
 
     def __len__(self) -> int:
-        return len(self._whose)
+        return len(self._owners)
 
     def __iter__(self) -> Iterator[Link]:
-        return iter(self._whose)
+        return iter(self._owners)
 
-    def count(self, whose: str) -> int:
-        return len(self._of.get(whose, ()))
+    def count(self, owner: str) -> int:
+        return len(self._of.get(owner, ()))
 
-    def add(self, link: Link, whose: str) -> None:
-        self._of.setdefault(whose, {})[link] = None
-        self._whose[link] = whose
+    def add(self, link: Link, owner: str) -> None:
+        self._of.setdefault(owner, {})[link] = None
+        self._owners[link] = owner
 
     def discard(self, link: Link) -> None:
-        whose = self._whose.pop(link, None)
-        if whose is not None:
-            del self._of[whose][link]
-            if not self._of[whose]:
-                del self._of[whose]
+        owner = self._owners.pop(link, None)
+        if owner is not None:
+            del self._of[owner][link]
+            if not self._of[owner]:
+                del self._of[owner]
 
     def close_one(self, *, is_newest: bool = False, above: int = 0) -> bool:
-        """One link of who has the most, if that is more than ``above``; whether there was one."""
+        """Close one connection of the largest owner if it has more than ``above``. Return whether one was closed."""
         most = max(self._of.values(), key=len, default={})
         if len(most) <= above:
             return False
@@ -127,72 +127,71 @@ class _Shared:
 
 
 class ConnectionLimiter:
-    """Who holds which place.
+    """Admits and evicts connections according to the limits.
 
-    Parameters
-    ----------
-    a_name_max, an_address_max: clients of one proved name, and of one address; 0: as many as there are places.
+    Args:
+        a_name_max, an_address_max: The limits on clients per authenticated identity and per address; 0 means none.
     """
 
-    def __init__(self, count: PlaceCount, *, a_name_max: int = 0, an_address_max: int = 0) -> None:
+    def __init__(self, count: ConnectionLimits, *, a_name_max: int = 0, an_address_max: int = 0) -> None:
         self.count = count
         self._a_name_max = a_name_max
         self._an_address_max = an_address_max
-        self._guests = _Shared()
+        self._pending = _ConnectionsByOwner()
         self._visitors: dict[Link, None] = {}
-        self._clients = _Shared()
-        self._clients_by_host = _Shared()
+        self._clients = _ConnectionsByOwner()
+        self._clients_by_host = _ConnectionsByOwner()
 
     def __len__(self) -> int:
-        return len(self._guests) + len(self._visitors) + len(self._clients)
+        return len(self._pending) + len(self._visitors) + len(self._clients)
 
     def receive(self, link: Link) -> None:
-        """Somebody has connected. Where all wait who can, the oldest of the address from which most do goes."""
-        if len(self._guests) >= self.count.guests:
-            self._guests.close_one()
-        self._guests.add(link, _host_of(link))
+        """Register a pending connection. At the limit, evict the oldest one of the host that has the most."""
+        if len(self._pending) >= self.count.guests:
+            self._pending.close_one()
+        self._pending.add(link, _host_of(link))
 
     def seat(self, link: Link, *, is_visitor: bool) -> str:
-        """A guest has greeted as no member: empty, or why there is no place for it.
+        """Admit a client after its handshake. Return the reason for a refusal, or an empty string.
 
-        Where all places are taken, who has two more than the newcomer gives one up.
+        If all slots are taken, an owner with at least two more connections than the newcomer's loses one.
         """
-        self._guests.discard(link)
+        self._pending.discard(link)
         host, name = _host_of(link), str(link.principal) if link.principal.kind else ""
         if name and 0 < self._a_name_max <= self._clients.count(name):
-            return f"{name} has all of the {self._a_name_max:,} connections here that a name may have"
+            return f"{name} has reached its limit of {self._a_name_max:,} connections (name_connections_max)"
         if 0 < self._an_address_max <= self._clients_by_host.count(host):
-            return f"{host} has all of the {self._an_address_max:,} connections here that an address may have"
-        whose = name or host
+            return f"{host} has reached its limit of {self._an_address_max:,} connections (address_connections_max)"
+        owner = name or host
         if len(self._clients) >= self.count.clients:
             if is_visitor:
                 _take(self._visitors, link, self.count.visitors)
                 return ""
-            if not self._clients.close_one(is_newest=True, above=self._clients.count(whose) + 1):
-                return f"all {self.count.clients:,} places for clients are taken; try another node, or later"
-        self._clients.add(link, whose)
+            if not self._clients.close_one(is_newest=True, above=self._clients.count(owner) + 1):
+                return f"all {self.count.clients:,} client connections are in use; try another node, or later"
+        self._clients.add(link, owner)
         self._clients_by_host.add(link, host)
         return ""
 
     @property
     def clients(self) -> tuple[Link, ...]:
-        """Those that stay."""
+        """The admitted client connections, excluding those in one-shot slots."""
         return tuple(self._clients)
 
     def is_visiting(self, link: Link) -> bool:
-        """Whether its place is one of those for visitors."""
+        """Return whether the connection occupies a slot reserved for one-shot connections."""
         return link in self._visitors
 
     def leave(self, link: Link) -> None:
-        """It is gone, or it is a peer, who needs no place."""
-        self._guests.discard(link)
+        """Release the slot of a connection that has closed or has turned out to be a peer."""
+        self._pending.discard(link)
         self._visitors.pop(link, None)
         self._clients.discard(link)
         self._clients_by_host.discard(link)
 
     def spare_one(self) -> bool:
-        """The system has no descriptor for one more link: the oldest guest goes, or one of the visitors."""
-        if self._guests.close_one():
+        """Free a descriptor by closing a pending or one-shot connection. Return whether one was closed."""
+        if self._pending.close_one():
             return True
         for link in self._visitors:
             del self._visitors[link]
@@ -206,7 +205,7 @@ def _host_of(link: Link) -> str:
 
 
 def _take(links: dict[Link, None], link: Link, count_max: int) -> None:
-    """A place for the newest; if there is none, the oldest one's."""
+    """Add ``link`` to ``links``, closing the oldest connection if the limit is reached."""
     if len(links) >= count_max:
         oldest = next(iter(links))
         del links[oldest]

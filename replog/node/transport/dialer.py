@@ -1,8 +1,7 @@
-"""Links that this node begins: to whom, how often it tries, and when it lets the other end try first.
+"""Dial peers and redial them with exponential backoff.
 
-Whom to dial is told (``follow``, see ``reach``). A link that stands is left alone, whoever began it.
-
-Never: say anything over a link.
+``AddressBook`` decides whom to dial and which end dials first. A peer that is connected is not dialed, whichever end
+opened the connection.
 """
 
 from __future__ import annotations
@@ -25,18 +24,19 @@ from replog.process.resources import lack_of
 from .link_log import LinkLog
 
 _random: Final = random.Random()
-"""The program's own may be seeded, in other nodes alike."""
+"""A private generator for jitter. The application may seed the global one identically on all nodes."""
 
 
 @attrs.define(eq=False)
 class _Dialled:
-    """One node that is dialled. Its task reads the way here: it may run once more after the node has gone from
-    ``ways``, since a cancelled task that was about to go on does so, up to where it waits next."""
+    """The state of one peer's dial task. The task reads its route from here, because a cancelled task may run until its
+    next checkpoint after the peer has been removed from the dialer's routes.
+    """
 
-    way: Route
+    route: Route
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     was_there: bool = False
-    """Found by the last try."""
+    """Whether the expected peer answered the last attempt."""
 
     def on_greeted(self, host: str, sock: socket.socket) -> None:
         self.was_there = True
@@ -44,19 +44,18 @@ class _Dialled:
 
 
 class PeerDialer:
-    """One task for each node that is to be dialled, as long as it is.
+    """Runs one task for each peer that this node should be connected to.
 
-    Parameters
-    ----------
-    dial_timeout_s: so long one try looks for a peer's addresses.
-    redial_first_s, redial_max_s: the first pause between two tries, and the longest that it grows to.
-    is_linked: whether there is a link to a peer.
-    serve: lives as long as the link over a connected socket does, and says when the peer itself has greeted there.
+    Args:
+        dial_timeout_s: The time limit for one connection attempt.
+        redial_first_s, redial_max_s: The initial and the maximum delay between attempts.
+        is_linked: Returns whether a peer is connected.
+        serve: Serves a connected socket until it closes, and calls its last argument once the handshake succeeds.
     """
 
     def __init__(
         self,
-        notes: LinkLog,
+        link_log: LinkLog,
         *,
         dial_timeout_s: float,
         redial_first_s: float,
@@ -64,36 +63,36 @@ class PeerDialer:
         is_linked: Callable[[NodeId], bool],
         serve: Callable[[NodeId, socket.socket, Callable[[], None]], Awaitable[None]],
     ) -> None:
-        self._notes = notes
+        self._link_log = link_log
         self._dial_timeout_s = dial_timeout_s
         self._redial_first_s = redial_first_s
         self._redial_max_s = redial_max_s
         self._is_linked = is_linked
         self._serve = serve
-        self.ways: dict[NodeId, Route] = {}
+        self.routes: dict[NodeId, Route] = {}
         self._dialled: dict[NodeId, _Dialled] = {}
         self._nursery: trio.Nursery | None = None
         self._a_link_ended = trio.Event()
 
-    def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        """See ``ports.PeerPort``."""
-        self.ways = dict(ways)
-        for peer in self._dialled.keys() - ways.keys():
+    def follow(self, routes: Mapping[NodeId, Route]) -> None:
+        """Start dialing new peers, update the routes of known ones, and stop dialing the rest."""
+        self.routes = dict(routes)
+        for peer in self._dialled.keys() - routes.keys():
             self._dialled.pop(peer).scope.cancel()
         for peer, known in self._dialled.items():
-            known.way = ways[peer]
+            known.route = routes[peer]
         if self._nursery is not None:
-            for peer in ways.keys() - self._dialled.keys():
-                self._dialled[peer] = _Dialled(ways[peer])
+            for peer in routes.keys() - self._dialled.keys():
+                self._dialled[peer] = _Dialled(routes[peer])
                 self._nursery.start_soon(self._dial_within, peer, self._dialled[peer])
 
     def run_in(self, nursery: trio.Nursery) -> None:
-        """From here on there are tasks."""
+        """Start the dial tasks in ``nursery``."""
         self._nursery = nursery
-        self.follow(self.ways)
+        self.follow(self.routes)
 
     def on_link_ended(self) -> None:
-        """Whoever waits for that may have to dial."""
+        """Wake the dial tasks, because a peer connection has closed."""
         self._a_link_ended.set()
         self._a_link_ended = trio.Event()
 
@@ -102,10 +101,11 @@ class PeerDialer:
             await self._dial_forever(peer, dialled)
 
     async def _dial_forever(self, peer: NodeId, dialled: _Dialled) -> None:
-        """Keep a link to a peer; the first new try comes quickly, later ones with growing, jittered waits.
+        """Keep a peer connected, retrying with exponential backoff and jitter.
 
-        The name is looked up for each try, since the peer may have moved; it counts as what it was last until there is
-        an answer. A try that was lost on the way has waited itself. Where a peer was found it is looked for first.
+        Each attempt repeats the DNS lookup, because the peer may have moved, and uses the previous result until the
+        lookup answers. Time spent on a failed attempt counts towards the delay. The address that last worked is tried
+        first.
         """
         wait_s, turn, is_down = self._redial_first_s, 0, False
         while True:
@@ -116,16 +116,16 @@ class PeerDialer:
             is_down = False
             began_s = trio.current_time()
             try:
-                addresses = dialled.way.addresses
+                addresses = dialled.route.addresses
                 where = told_address(addresses[turn % len(addresses)])
                 sock = await connected_socket(*where, timeout_s=self._dial_timeout_s)
             except OSError as error:
                 turn, is_down = turn + 1, True
-                self._notes.of_peer("dial", peer, in_words(error))
+                self._link_log.of_peer("dial", peer, in_words(error))
             except Exception as error:
                 if not lack_of(error):
                     raise
-                self._notes.of_peer("dial", peer, str(error))  # no thread for the lookup, at the moment
+                self._link_log.of_peer("dial", peer, str(error))  # no thread is available for the DNS lookup
             else:
                 dialled.was_there = False
                 await self._serve(peer, sock, partial(dialled.on_greeted, where[0], sock))
@@ -136,11 +136,11 @@ class PeerDialer:
             wait_s = min(wait_s * 2, self._redial_max_s)
 
     async def _wait_for_turn(self, peer: NodeId, dialled: _Dialled) -> None:
-        """Until there is no link to the peer, and it has had its time to make one."""
+        """Wait until the peer is disconnected and has had its chance to dial first."""
         while True:
             while self._is_linked(peer):
                 await self._a_link_ended.wait()
-            patience_s = dialled.way.patience_s
+            patience_s = dialled.route.patience_s
             if not patience_s:
                 return
             await trio.sleep(patience_s * _random.uniform(1.0, 2.0))

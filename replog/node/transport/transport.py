@@ -1,18 +1,9 @@
-"""Links between nodes and from clients: who may connect, who connects to whom, and what happens when a link ends.
+"""A node's network connections: accepting, dialing, handshakes and reading frames.
 
-It knows hellos and frames, not what a message means. There is one TCP connection for each pair of nodes; who
-dials says ``reach``. A link that brings anything unexpected is dropped and counted, logged now and then, and nothing
-else happens. How many links there may be says ``places``, how much is kept for them ``net.memory_budget``. Whether a link
-that brings nothing is dead, the driver judges (``silence``); the kernel, which takes its time, is the second line.
-
-Who has connected: all of them at once, as trio would take one in a round of the event loop.
-
-In a round there is a step of somebody's handshake. So whoever sends hellos faster than that would fill the queue of the
-system, which knows no hosts, and keep out everybody else with it.
-
-Never: keep a socket open that nobody is told of.
-
-Frames that take longer than a moment to come: how long they may, and who hears of it meanwhile.
+There is one TCP connection for each pair of nodes, and ``AddressBook`` decides which end dials. A connection that
+delivers anything unexpected is closed, counted and logged at a limited rate. ``connection_limits`` limits the number of
+connections and ``net.memory_budget`` their buffers. The driver detects dead peer connections (``SilentLinks``); the
+kernel's slower timeout is the fallback. The transport does not interpret messages.
 """
 
 from __future__ import annotations
@@ -51,61 +42,64 @@ from replog.wire.codec import (
 from replog.wire.principal import ANONYMOUS, Principal
 
 from .authentication import Trust
-from .connection_limits import ConnectionLimiter, take_places
+from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
 from .link_log import LinkLog
 
 AT_ONCE_MAX: Final = 32
-"""A round has other things to do."""
+"""The maximum number of connections accepted in one event-loop iteration."""
 
 
 async def accepted(listener: trio.SocketListener) -> list[socket.socket]:
-    """At least one plain, non-blocking socket. Raises ``OSError``."""
+    """Accept a batch of at least one connection, and return plain non-blocking sockets. Raises ``OSError``.
+
+    trio accepts one connection per event-loop iteration, and an iteration may include a slow TLS handshake step. One
+    host that connects faster than that would fill the kernel's listen backlog and lock out all other hosts.
+    """
     found = [_socket_of(await listener.accept())]
-    port = socket.socket(fileno=listener.socket.fileno())  # borrowed for a moment
+    port = socket.socket(fileno=listener.socket.fileno())  # borrows the descriptor; detached below
     try:
         while len(found) < AT_ONCE_MAX:
             found.append(port.accept()[0])
             found[-1].setblocking(False)
     except OSError:
-        pass  # nobody else, or no descriptor is left: the next call says which
+        pass  # the backlog is empty or no descriptor is left; the next call reports the latter
     finally:
         port.detach()
     return found
 
 
 def _socket_of(stream: trio.SocketStream) -> socket.socket:
-    """The plain socket under a trio stream; the stream is not used any more."""
+    """Detach and return the plain socket of a trio stream, which must not be used afterwards."""
     plain = socket.socket(fileno=stream.socket.detach())
     plain.setblocking(False)
     return plain
 
 
-_TOLD_EACH_S = 0.05
-"""Of a frame that takes less nobody hears before it is whole."""
+_PROGRESS_INTERVAL_S = 0.05
+"""The interval between progress reports while a large frame is arriving."""
 
 
-def to_nobody() -> None:
-    """A client is not missed."""
+def _ignore_progress() -> None:
+    """Ignore the progress of a client's frame. Only peers are subject to failure detection."""
 
 
 async def rest_of_frame(link: Link, patience_s: float, on_arriving: Callable[[], None]) -> Sequence[tuple[Kind, bytes]]:
-    """A link may be silent for long between two frames, but not within one. Raises ``trio.TooSlowError``.
+    """Receive the rest of a partly received frame. Raise ``trio.TooSlowError`` if it stalls.
 
-    Parameters
-    ----------
-    patience_s: by then something more has to come. How long a whole one takes is not limited: it may be many commands,
-        and would come again over the same slow way, for ever; what is kept of it has its budget.
-    on_arriving: called now and then while parts of it come.
+    Args:
+        patience_s: The longest allowed pause. The total time is unlimited, because a large frame on a slow link would
+            otherwise be resent forever. The memory budget limits its size.
+        on_arriving: Called periodically while data is arriving.
     """
-    told_at_s = trio.current_time()
+    reported_at_s = trio.current_time()
     while True:
         with trio.fail_after(patience_s):
             frames = await link.receive_some()
         if frames:
             return frames
-        if trio.current_time() >= told_at_s + _TOLD_EACH_S:
-            told_at_s = trio.current_time()
+        if trio.current_time() >= reported_at_s + _PROGRESS_INTERVAL_S:
+            reported_at_s = trio.current_time()
             on_arriving()
 
 
@@ -113,10 +107,11 @@ log = Logger(__name__)
 
 _HELLO = frozenset({Kind.HELLO})
 _WELCOME_AND_ON = frozenset({Kind.WELCOME, Kind.PEER})
-"""What a dialler may receive at once: the other end speaks as soon as it has said welcome."""
+"""The frame kinds that a dialer accepts first. Peer messages may directly follow the Welcome."""
 _PEER_OR_WELCOME = frozenset({Kind.PEER, Kind.WELCOME})
-"""Who dialled may not like the welcome, and says why with one of its own; either end greets again when it knows more of
-itself."""
+"""The frame kinds on an established peer connection. A further Welcome carries the dialer's refusal, or either end's
+updated identity.
+"""
 _CLIENT = frozenset({Kind.CLIENT})
 _BUDGET_WATCH_S = 1.0
 
@@ -124,18 +119,18 @@ Frames = Sequence[tuple[Kind, bytes]]
 
 
 class Handler(Protocol):
-    """The node, as its links see it. Every call is synchronous and quick."""
+    """The callbacks through which the transport reports to the node. Synchronous callbacks must return quickly."""
 
     def admit(self, hello: Hello) -> str:
-        """Empty, or the reason why whoever says this hello is refused."""
+        """Return the reason to refuse the sender of ``hello``, or an empty string to accept it."""
 
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
-        """What to answer to a hello, of ``node`` or of a client (0)."""
+        """Return the reply to a ``Hello`` from peer ``node``, or from a client if ``node`` is 0."""
 
     def on_peer_opened(self, peer: NodeId, remembered: Watermark, *, is_proved: bool) -> None: ...
 
     def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
-        """The other end of a link to ``peer`` has refused this node."""
+        """Handle a peer's refusal of this node's handshake."""
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None: ...
 
@@ -150,18 +145,18 @@ class Handler(Protocol):
     def on_client_closed(self, link: Link) -> None: ...
 
     async def wait_for_room(self, link: Link) -> None:
-        """Until the node can take more from this client."""
+        """Wait until the node can accept more requests from this client (backpressure)."""
 
 
 class Transport:
-    """All links of one node."""
+    """Owns all peer and client connections of one node. Implements ``ports.PeerPort``."""
 
     def __init__(
         self,
         node: NodeId,
         handler: Handler,
         options: TransportOptions,
-        notes: LinkLog,
+        link_log: LinkLog,
         budget: Budget,
         trust: Trust,
         *,
@@ -170,9 +165,9 @@ class Transport:
         self._node = node
         self._log = SteadyLog(log.bind(node=node_name(self._node)))
         self._peers: dict[NodeId, Link] = {}
-        self.peer_links: Mapping[NodeId, Link] = self._peers  # for whoever only looks
-        self._dialling = PeerDialer(
-            notes,
+        self.peer_links: Mapping[NodeId, Link] = self._peers  # read-only view
+        self._dialer = PeerDialer(
+            link_log,
             dial_timeout_s=options.dial_timeout_s,
             redial_first_s=options.redial_first_s,
             redial_max_s=options.redial_max_s,
@@ -183,45 +178,45 @@ class Transport:
         self._options = options
         self.links: set[Link] = set()
         self._is_closed = False
-        self._notes = notes
+        self._link_log = link_log
         self.trust = trust
-        self.places = _places(options, member_count)
+        self.limiter = _connection_limiter(options, member_count)
         self.budget = budget
-        self.counts = notes.counts
+        self.counts = link_log.counts
 
     # --- sending ---
 
     def send(self, peer: NodeId, messages: Sequence[Message]) -> None:
-        """All messages of a turn to one peer, in one frame; a peer that is away gets nothing."""
+        """Send messages to a peer as one frame. They are dropped if the peer is not connected."""
         link = self._peers.get(peer)
         if link is None or not link.write(encode_frame(Kind.PEER, messages)):
             self.counts["peer_frames_dropped"] += 1
 
     def bytes_received(self, peer: NodeId) -> int:
-        """What has come over the link to this peer; -1 if there is none."""
+        """Return the bytes received on the peer's connection, or -1 if there is none."""
         return self._peers[peer].bytes_received if peer in self._peers else -1
 
     def reset(self, peer: NodeId) -> None:
-        """Close a link that is dead, with what it has to say: its reader ends, and whoever dials dials again."""
+        """Close a peer's connection and discard its unsent data. The dialing end then reconnects."""
         link = self._peers.get(peer)
         if link is not None:
             self.counts["peer_links_reset"] += 1
             link.close()
 
-    def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        """See ``ports.PeerPort``."""
-        self._dialling.follow(ways)
+    def follow(self, routes: Mapping[NodeId, Route]) -> None:
+        """Set the peers that this node keeps connections to."""
+        self._dialer.follow(routes)
 
     @property
     def peers_connected(self) -> frozenset[NodeId]:
         return frozenset(self._peers)
 
     def problem_with(self, peer: NodeId) -> str:
-        """Why nothing is heard of a peer, in a few words."""
-        return "does not answer" if peer in self._peers else self._notes.problems.get(peer, "not connected yet")
+        """Return a short description of why a peer is not responding."""
+        return "does not answer" if peer in self._peers else self._link_log.problems.get(peer, "not connected yet")
 
     def close(self) -> None:
-        """The node has failed: say nothing more to anybody, and hear nothing."""
+        """Close all connections and refuse new ones, because the node has failed."""
         self._is_closed = True
         for link in tuple(self.links):
             link.close()
@@ -235,7 +230,7 @@ class Transport:
         async with trio.open_nursery() as nursery:
             for listener in listeners:
                 nursery.start_soon(self._accept_forever, listener, nursery)
-            self._dialling.run_in(nursery)
+            self._dialer.run_in(nursery)
             nursery.start_soon(_watch_forever, self.budget)
             task_status.started()
 
@@ -246,11 +241,12 @@ class Transport:
         kinds: frozenset[Kind],
         payload_bytes_max: int,
         buffer_bytes_max: int,
-        greet: Callable[[Link], Awaitable[None]],
+        handshake: Callable[[Link], Awaitable[None]],
     ) -> None:
-        """One link until it ends. What goes wrong with it is the end of it alone.
+        """Serve one connection until it ends. An error closes only this connection.
 
-        Raises ``StorageError``: whom this node has met must not be forgotten.
+        Raises:
+            StorageError: A peer's incarnation could not be stored, which is fatal to the node.
         """
         link: Link | None = None
         other = address_of(sock)
@@ -264,15 +260,15 @@ class Transport:
             )
             self.links.add(link)
             if not self._is_closed:
-                await greet(link)
+                await handshake(link)
         except Untrusted as error:
-            self._notes.of_end("refused", peer, other, str(error), is_warning=True)
+            self._link_log.of_end("refused", peer, other, str(error), is_warning=True)
         except (FrameError, LinkClosed, trio.TooSlowError) as error:
-            self._notes.of_end("greeting", peer, other, str(error) or "timed out")
+            self._link_log.of_end("greeting", peer, other, str(error) or "timed out")
         except StorageError:
             raise
         except Exception as error:
-            self._notes.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
+            self._link_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
         finally:
             if link is None:
                 sock.close()
@@ -281,17 +277,17 @@ class Transport:
                 link.close()
 
     async def _serve_dialled(self, peer: NodeId, sock: socket.socket, on_greeted: Callable[[], None]) -> None:
-        async def greet(link: Link) -> None:
+        async def handshake(link: Link) -> None:
             with trio.fail_after(self._options.greeting_timeout_s):
                 await self.trust.on_dialled(link, peer)
                 link.write(encode_frame(Kind.HELLO, hello_of(self._handler.welcome("", node=peer), peer)))
                 frames = await link.receive()
             if frames[0][0] is not Kind.WELCOME:
-                raise FrameError("the other end did not begin with a welcome")
+                raise FrameError("the peer's first frame was not a Welcome")
             welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
             refusal = self._refusal_of(peer, welcome)
             if refusal:
-                self._notes.of_peer("refused", peer, refusal, is_warning=True)
+                self._link_log.of_peer("refused", peer, refusal, is_warning=True)
                 link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal)))
                 return
             on_greeted()
@@ -300,87 +296,87 @@ class Transport:
 
         options = self._options
         await self._serve(
-            sock, peer, _WELCOME_AND_ON, options.peer_payload_bytes_max, options.peer_buffer_bytes_max, greet
+            sock, peer, _WELCOME_AND_ON, options.peer_payload_bytes_max, options.peer_buffer_bytes_max, handshake
         )
 
     def _refusal_of(self, peer: NodeId, welcome: Welcome) -> str:
         if welcome.refusal:
             self._handler.on_peer_refusal(peer, welcome)
-        return welcome.refusal or _mistaken(welcome.node, peer) or self._handler.admit(hello_of(welcome))
+        return welcome.refusal or _wrong_node(welcome.node, peer) or self._handler.admit(hello_of(welcome))
 
     async def _accept_forever(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:
         while True:
             try:
                 found = await accepted(listener)
             except OSError as error:
-                self._notes.of_stranger("accept", "listener", str(error), is_warning=True)
-                self.places.spare_one()
+                self._link_log.of_stranger("accept", "listener", str(error), is_warning=True)
+                self.limiter.spare_one()
                 await trio.sleep(0.05)
                 continue
             for sock in found:
                 nursery.start_soon(self._serve_accepted, sock)
 
     async def _serve_accepted(self, sock: socket.socket) -> None:
-        guest: Link | None = None
+        pending: Link | None = None
 
-        async def greet(link: Link) -> None:
-            nonlocal guest
-            guest = link
-            self.places.receive(link)
+        async def handshake(link: Link) -> None:
+            nonlocal pending
+            pending = link
+            self.limiter.receive(link)
             with trio.fail_after(self._options.greeting_timeout_s):
                 await self.trust.on_accepted(link)
                 frames = await link.receive()
             hello = decode_payload(Kind.HELLO, frames[0][1], Hello)
             refusal = self.trust.refusal_of(link, hello) or self._handler.admit(hello)
-            refusal = refusal or _mistaken(self._node, hello.sought or self._node) or self._seat(link, hello)
+            refusal = refusal or _wrong_node(self._node, hello.sought or self._node) or self._admit(link, hello)
             link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal, link.principal, hello.node)))
             if refusal:
-                claims = {"claims": node_name(NodeId(hello.node))} if hello.node in self._dialling.ways else {}
-                self._notes.of_stranger("refused", link.peer_address, refusal, is_warning=True, **claims)
+                claims = {"claims": node_name(NodeId(hello.node))} if hello.node in self._dialer.routes else {}
+                self._link_log.of_stranger("refused", link.peer_address, refusal, is_warning=True, **claims)
                 if claims and hello.node not in self._peers:
-                    self._notes.problems[NodeId(hello.node)] = refusal
+                    self._link_log.problems[NodeId(hello.node)] = refusal
             elif hello.node:
-                self.places.leave(link)
+                self.limiter.leave(link)
                 link.leave_budget()
                 link.expect(_PEER_OR_WELCOME, self._options.peer_payload_bytes_max)
                 await self._serve_peer(NodeId(hello.node), link, frames[1:], hello)
             else:
                 link.expect(_CLIENT, self._options.client_payload_bytes_max)
-                patience_s = self._options.greeting_timeout_s if self.places.is_visiting(link) else math.inf
+                patience_s = self._options.greeting_timeout_s if self.limiter.is_visiting(link) else math.inf
                 with trio.move_on_after(patience_s):
                     await self._serve_client(link, frames[1:])
 
         try:
-            await self._serve(sock, None, _HELLO, HELLO_BYTES_MAX, self._options.client_buffer_bytes_max, greet)
+            await self._serve(sock, None, _HELLO, HELLO_BYTES_MAX, self._options.client_buffer_bytes_max, handshake)
         finally:
-            if guest is not None:
-                self.places.leave(guest)
+            if pending is not None:
+                self.limiter.leave(pending)
 
-    def _seat(self, link: Link, hello: Hello) -> str:
-        """Empty, or why there is no place for whoever says this."""
+    def _admit(self, link: Link, hello: Hello) -> str:
+        """Apply the connection limits to the sender of ``hello``. Return why it is refused, or an empty string."""
         if hello.node:
-            return self._seat_guest(NodeId(hello.node))
-        refusal = self.places.seat(link, is_visitor=hello.name == VISITOR_NAME)
+            return self._admit_peer(NodeId(hello.node))
+        refusal = self.limiter.seat(link, is_visitor=hello.name == VISITOR_NAME)
         self.counts["connections_max"] += bool(refusal)
         return refusal
 
-    def _seat_guest(self, peer: NodeId) -> str:
-        """A member needs nobody's leave; of others as many are heard as the core hears."""
-        members = self._dialling.ways.keys()
+    def _admit_peer(self, peer: NodeId) -> str:
+        """Admit any member, and at most ``GUESTS_MAX`` non-member nodes, which is the Paxos core's limit."""
+        members = self._dialer.routes.keys()
         if peer in members or peer in self._peers or len(self._peers.keys() - members) < GUESTS_MAX:
             return ""
-        return f"{GUESTS_MAX} nodes that are no members are linked already; try again later"
+        return f"{GUESTS_MAX} non-member nodes are already connected; try again later"
 
-    # --- links in use ---
+    # --- established connections ---
 
     async def _serve_peer(self, peer: NodeId, link: Link, first: Frames, greeting: Hello | Welcome) -> None:
-        """One peer's link until it ends; a newer link to the same peer replaces an older one."""
+        """Serve a peer connection until it ends. A newer connection to the same peer replaces an older one."""
         older = self._peers.pop(peer, None)
         if older is not None:
             older.close()
             self._handler.on_peer_closed(peer)
         self._peers[peer] = link
-        self._notes.problems[peer] = "the link was lost"
+        self._link_log.problems[peer] = "the link was lost"
         link.give_up_after(self._options.unacknowledged_timeout_s)
         link.lineage = greeting.lineage
         self._handler.on_peer_opened(peer, greeting.remembered, is_proved=link.principal is not ANONYMOUS)
@@ -393,7 +389,7 @@ class Transport:
                     continue
                 welcome = decode_payload(Kind.WELCOME, payload, Welcome)
                 if refusal := self._refusal_of(peer, welcome):
-                    self._notes.of_peer("refused", peer, refusal, is_warning=True)
+                    self._link_log.of_peer("refused", peer, refusal, is_warning=True)
                     raise LinkClosed("one end refused the other")
                 link.lineage = welcome.lineage
             if messages:
@@ -404,7 +400,7 @@ class Transport:
         finally:
             if self._peers.get(peer) is link:
                 del self._peers[peer]
-                self._dialling.on_link_ended()
+                self._dialer.on_link_ended()
                 self._handler.on_peer_closed(peer)
 
     async def _serve_client(self, link: Link, first: Frames) -> None:
@@ -427,15 +423,18 @@ class Transport:
         take: Callable[[Frames], None],
         slowed_by: Handler | None,
     ) -> None:
-        """Hand over frames until the link ends. A client waits while it or the node has too much to do."""
+        """Read and deliver frames until the connection ends.
+
+        Reading from a client pauses while the node is overloaded or the client has unsent replies (backpressure).
+        """
         other, patience_s = link.peer_address, self._options.frame_timeout_s
-        on_arriving = to_nobody if peer is None else partial(self._handler.on_peer_arriving, peer)
+        on_arriving = _ignore_progress if peer is None else partial(self._handler.on_peer_arriving, peer)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(link.drain_forever)
             try:
                 while True:
                     if frames:
-                        if slowed_by is not None:  # a frame takes far more room once it is decoded
+                        if slowed_by is not None:  # wait before decoding, because a decoded frame takes far more memory
                             await slowed_by.wait_for_room(link)
                         take(frames)
                     if slowed_by is not None and link.unsent_bytes:
@@ -443,12 +442,12 @@ class Transport:
                     rest = rest_of_frame(link, patience_s, on_arriving) if link.is_inside_frame else link.receive_some()
                     frames = await rest
             except (FrameError, Untrusted, trio.TooSlowError) as error:
-                reason = str(error) or "a frame was begun and not gone on with"
-                self._notes.of_end("dropped", peer, other, reason, is_warning=True)
+                reason = str(error) or "timed out in the middle of a frame"
+                self._link_log.of_end("dropped", peer, other, reason, is_warning=True)
             except LinkClosed as error:
                 self._log.debug("link_closed", other=other if peer is None else node_name(peer), reason=str(error))
             except Exception as error:
-                self._notes.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
+                self._link_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
             link.close()
             nursery.cancel_scope.cancel()
 
@@ -459,16 +458,16 @@ async def _watch_forever(budget: Budget) -> None:
         budget.look()
 
 
-def _places(options: TransportOptions, member_count: int) -> ConnectionLimiter:
+def _connection_limiter(options: TransportOptions, member_count: int) -> ConnectionLimiter:
     return ConnectionLimiter(
-        take_places(options.connections_max, member_count),
+        reserve_connection_limits(options.connections_max, member_count),
         a_name_max=options.name_connections_max,
         an_address_max=options.address_connections_max,
     )
 
 
-def _mistaken(found: int, sought: int) -> str:
-    """Empty, or that an address leads to another node than the one that is looked for there."""
+def _wrong_node(found: int, sought: int) -> str:
+    """Return an error text if node ``found`` answered at the address of node ``sought``, or an empty string."""
     if found == sought:
         return ""
     return f"{node_name(NodeId(found))} answers at the address of {node_name(NodeId(sought))}"

@@ -36,7 +36,7 @@ WARM_UP_S, SPAN_S, SPANS = 4.0, 5.0, 5
 INTERRUPTED_S = 2e-4
 """Nothing that is done for a slot takes so long: the thread had to wait for a core, which is no work of its own."""
 EACH_SLOT = ("on_arrived", "on_proposed", "on_written", "on_chosen", "on_applied", "on_turn_ended")
-EACH_SPAN = ("_look", "_look_at_disk", "_counts", "_between")
+EACH_SPAN = ("_sample_apply_lag", "_sample_disk", "_counts", "_between")
 
 spent_s = {"slots": 0.0, "turns": 0.0, "pulse": 0.0, "events": 0.0}
 drivers: list[Driver] = []

@@ -1,4 +1,4 @@
-"""What several files of this room share."""
+"""Fixtures shared by the node tests."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from replog.ports import free_ports
 
 @pytest.fixture
 def unused_ports() -> list[int]:
-    """Three ports nobody listens on at the moment."""
+    """Return three ports that are currently unused."""
     return free_ports(3)

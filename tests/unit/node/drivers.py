@@ -1,4 +1,4 @@
-"""Drivers between ports that do at once what they are asked for: no task, no socket, a clock that a test moves."""
+"""A test cluster of drivers on synchronous in-memory ports, with a manual clock and no tasks or sockets."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ SECRET = b"s" * 16
 
 
 class Clock:
-    """Stands still unless somebody moves it."""
+    """A clock that advances only when the test moves it."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
@@ -55,7 +55,7 @@ class Clock:
 
 
 class NearLink:
-    """The node's end of a client's link; the client takes all that it is told."""
+    """The node's end of a client connection, whose client reads every reply immediately."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -75,7 +75,7 @@ class NearLink:
 
 
 class DrivenNode:
-    """One driver and all of its ports. Its disks are as quick as memory, unless jobs are ``held``."""
+    """One driver and all of its ports. Disk operations complete immediately unless jobs are ``held``."""
 
     def __init__(self, cluster: Drivers, number: NodeId, machine: StateMachine, node: Mapping[str, Any]) -> None:
         self.number = number
@@ -85,9 +85,9 @@ class DrivenNode:
         self._others: dict[int, NearLink] = {}
         self.said: list[tuple[NodeId, Message]] = []
         self.held: list[Job] | None = None
-        """Jobs on the state's disk that are under way, while they are held."""
+        """The state jobs that are in flight while jobs are held."""
         self.is_alone = False
-        """Nobody hears it, and it hears nobody."""
+        """Whether the node is partitioned from all its peers."""
         self.is_log_short = False
         self._cluster = cluster
         origin = Origin(
@@ -136,7 +136,7 @@ class DrivenNode:
         self.driver.put(SlotsRead(asked.target, slots))
 
     def compact(self, through: Slot) -> None:
-        """The disk is large."""
+        """Report that the log always has free space."""
 
     def is_short(self) -> bool:
         return self.is_log_short
@@ -160,19 +160,19 @@ class DrivenNode:
             other.driver.put(PeerMessages(self.number, messages))
 
     def bytes_received(self, peer: NodeId) -> int:
-        return -1  # these links are made of nothing, so none of them is ever closed for its silence
+        return -1  # there are no real connections, so none is ever closed as dead
 
     def reset(self, peer: NodeId) -> None:
         raise AssertionError(peer)
 
     def follow(self, ways: Mapping[NodeId, Route]) -> None:
-        """Everybody hears everybody here."""
+        """Ignore the routes, because all nodes are always connected."""
 
     def find(self, client: int) -> NearLink | None:
         return self.link if client == self.link.number else self._others.get(client)
 
     def meet(self, name: str, roles: frozenset[Role] = ALL_ROLES) -> NearLink:
-        """Another client, whose name is proved; empty if it is not."""
+        """Connect another client with the given authenticated name, or an empty name if it is unauthenticated."""
         link = NearLink(len(self._others) + 2)
         self._others[link.number] = link
         self.driver.put(ClientOpened(link.number, name, roles))
@@ -184,7 +184,7 @@ class DrivenNode:
         self.driver.put(ClientMessages(self.link.number, list(messages)))
 
     def open_session(self, secret: bytes = SECRET) -> None:
-        """What is submitted from here on is submitted in it."""
+        """Open the session that later submissions use."""
         self._secret, self._sequence = secret, 1
         key = session_key(secret)
         self.ask(Submit(0, msgspec.msgpack.encode(OpenSession(key)), secret))
@@ -192,7 +192,7 @@ class DrivenNode:
         self.session = next(opened.session for opened in self.heard(SessionOpened) if opened.key == key)
 
     def submit(self, *payloads: bytes) -> None:
-        """Commands of one session, as one submission."""
+        """Submit commands of one session as a single submission."""
         secret = self._secret
         commands = Commands(self.session, self._sequence, self._sequence, list(payloads), session_key(secret))
         self._sequence += len(payloads)
@@ -203,7 +203,7 @@ class DrivenNode:
 
 
 class Drivers:
-    """A cluster of them: what one says is heard in the other's next turn. The first one leads."""
+    """A cluster of drivers. A message is delivered in the receiver's next turn, and the first node leads."""
 
     def __init__(
         self,
@@ -230,13 +230,13 @@ class Drivers:
         return list(self._nodes.values())
 
     def settle(self) -> None:
-        """Turns until nobody has anything to do at this moment."""
+        """Run turns until no node has work at the current time."""
         while due := [node for node in self.nodes if node.driver.is_due]:
             for node in due:
                 node.turn()
 
     def until(self, holds: Callable[[], object]) -> float:
-        """Let time pass until something holds; returns how much did."""
+        """Advance the clock until the condition holds, and return the elapsed time."""
         began_s = self.clock.now_s
         self.settle()
         while not holds():
@@ -248,13 +248,13 @@ class Drivers:
         return self.clock.now_s - began_s
 
     def leader(self) -> DrivenNode:
-        """Somebody leads, and its client has a session."""
+        """Wait for a leader, open a session for its client, and return the leader."""
         leader = self.until_led()
         leader.open_session()
         return leader
 
     def until_led(self) -> DrivenNode:
-        """Somebody leads."""
+        """Wait until a leader is elected."""
 
         def leading() -> list[DrivenNode]:
             return [node for node in self.nodes if node.is_leading and node.driver.applied_through > 0]

@@ -1,4 +1,4 @@
-"""State machines for tests of what surrounds them."""
+"""State machines for the node tests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Ledger(StateMachine):
 
 
 class Older(Ledger):
-    """A version of it that knows fewer commands."""
+    """An older version of the ledger that supports fewer commands."""
 
     def apply(self, state: State, command: Command) -> bytes:
         if command.payload == b"a":
@@ -41,7 +41,7 @@ class Older(Ledger):
 
 
 class Signed(Ledger):
-    """Every replica answers with its own name: three states, and no majority."""
+    """A nondeterministic machine: each replica replies with its own name, so no two states agree."""
 
     def __init__(self, number: int) -> None:
         self._name = b" n%d" % number
@@ -51,7 +51,7 @@ class Signed(Ledger):
 
 
 class Moody(Ledger):
-    """One replica of it answers differently from the others: what must never be."""
+    """A nondeterministic machine in which one replica replies differently from the others."""
 
     def __init__(self, *, is_different: bool) -> None:
         self._is_different = is_different

@@ -40,11 +40,11 @@ ROOT_HOST = "127.0.0.1"
 
 
 class Crashed(Exception):
-    """How a test ends a node."""
+    """The error with which a test crashes a node."""
 
 
 class MemoryLog(SimLogStore):
-    """The simulator's disk with what the node asks beside it."""
+    """The simulator's in-memory log, with the extra methods that a real node needs."""
 
     def __init__(self, node: NodeId, membership: Membership, incarnation: bytes = b"") -> None:
         super().__init__(CLUSTER, node, incarnation or node.to_bytes(16, "big"), membership)
@@ -54,7 +54,7 @@ class MemoryLog(SimLogStore):
         return self.is_full
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:
-        """All of it at once: it is small."""
+        """Scrub the whole log in one step, because it is small."""
         return Slot(1), sorted(slot for slot in self.damaged if slot <= self.chosen_through)
 
     @property
@@ -63,13 +63,13 @@ class MemoryLog(SimLogStore):
 
 
 class MemoryState(MemoryStateStore):
-    """The state store in memory, with a size."""
+    """An in-memory state store that also reports a file size."""
 
     file_bytes = 0
 
 
 async def eventually(holds: Callable[[], object], what: str = "") -> None:
-    """Wait until something holds; other tasks and sockets make it so, so there is nothing better to wait for."""
+    """Poll until the condition holds. Other tasks and sockets change it, so there is no event to wait for."""
     with trio.move_on_after(DEADLINE_S):
         while not holds():  # noqa: ASYNC110 - see above
             await trio.sleep(0.005)
@@ -79,7 +79,7 @@ async def eventually(holds: Callable[[], object], what: str = "") -> None:
 
 @attrs.define(eq=False)
 class Member:
-    """One member: its disks, and its node while it runs."""
+    """One cluster member: its stores, and its node while that is running."""
 
     number: NodeId
     port: int
@@ -100,7 +100,7 @@ class Member:
         return f"{ROOT_HOST}:{self.port}"
 
     def new_node(self) -> Node:
-        """A node over the disks as they are; ``start`` runs it."""
+        """Create a node on the member's current stores; ``start`` runs it."""
         self.config.data_dir.mkdir(exist_ok=True)
         admission = KnownPeers(self.config.data_dir)
         self.node = Node(self.config, self.machine, self.log, self.state, admission)
@@ -131,19 +131,19 @@ class Member:
             self._ended.set()
 
     async def ended(self) -> BaseException | None:
-        """Wait until the node has ended; returns what it ended with."""
+        """Wait until the node has stopped, and return the exception that stopped it, if any."""
         with trio.fail_after(DEADLINE_S):
             await self._ended.wait()
         self.is_awaited = True
         return self.error
 
     async def stop(self) -> None:
-        """In order: hand over, flush."""
+        """Stop the node gracefully: transfer leadership and flush the state."""
         self._scope.cancel()
         assert await self.ended() is None, self.error
 
     async def crash(self) -> None:
-        """At once; what was not durable is lost."""
+        """Stop the node immediately and discard the writes that were not durable."""
         self.node.fail(Crashed())
         await self.ended()
         self.state.crash()
@@ -159,7 +159,7 @@ class Stage:
     def __init__(self, members: dict[NodeId, Member], tls: Path | None = None) -> None:
         self._members = members
         self.tls: TlsOptions = TlsOptions.in_folder(tls / "ops") if tls else TLS_OFF
-        """What its clients show."""
+        """The TLS settings of the cluster's clients."""
 
     def __getitem__(self, number: int) -> Member:
         return self._members[NodeId(number)]
@@ -181,7 +181,7 @@ class Stage:
         return connect([self[number].address for number in numbers] or self.endpoints, tls=self.tls)
 
     async def leader(self) -> Member:
-        """The one that leads, with a slot of its own ballot applied."""
+        """Wait for a leader that has applied a slot of its own ballot, and return it."""
         found: list[Member] = []
 
         def is_there() -> bool:
@@ -196,7 +196,7 @@ class Stage:
         return [member for member in self.running if member is not leader]
 
     async def linked(self) -> None:
-        """Every running node hears all its peers; somebody leads as soon as a quorum does."""
+        """Wait until every running node is in contact with all its peers. A leader needs only a quorum."""
 
         def is_linked() -> bool:
             return not any(problem for member in self.running for problem in member.node.status().links.values())
@@ -204,7 +204,7 @@ class Stage:
         await eventually(is_linked, "all hear each other")
 
     async def settled(self) -> None:
-        """Every running node has applied the same slots, to the same digest."""
+        """Wait until all running nodes have applied the same slots and have the same digest."""
 
         def is_settled() -> bool:
             return len({member.digest for member in self.running}) == 1

@@ -34,7 +34,7 @@ from .transport.test_transport import is_dropped, is_serving, say_hello
 QUIET: dict[str, tuple[str, ...]] = {
     "driver": ("turn", "_step", "_obey", "send_chunk"),
     "applying": ("apply",),
-    "sending": ("send", "let_go"),
+    "sending": ("send", "release"),
     "transport": ("send",),
     "clients": ("send",),
     "reads": ("answer",),
@@ -53,10 +53,10 @@ def watched(member: Member, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[st
     node, begun = member.node, list[str]()
     owners: dict[str, Any] = {
         "clients": node.driver.clients,
-        "sending": node.driver.sending,
-        "followers": node.driver.clients.followers,
+        "sending": node.driver.peer_sender,
+        "followers": node.driver.clients.subscriptions,
         "reads": node.driver.clients.reads,
-        "applying": node.driver.applying,
+        "applying": node.driver.apply_queue,
         "log": member.log,
         "state": member.state,
     }
@@ -103,7 +103,7 @@ PARTS: dict[str, Callable[[Member], tuple[Any, str]]] = {
     "the end of a slot": lambda member: (member.node.applier._digest, "close"),
     "the answers": lambda member: (member.node.driver.clients, "send"),
     "the outcomes": lambda member: (member.node.driver.clients, "on_outcomes"),
-    "what is kept for a peer": lambda member: (member.node.driver.sending.thrifty, "with_kept"),
+    "what is kept for a peer": lambda member: (member.node.driver.peer_sender.thrifty, "with_kept"),
     "the alarm": lambda member: (member.node._alarm, "set"),
     "sending": lambda member: (member.node.transport, "send"),
     "a flush": lambda member: (member.state, "flush"),
@@ -190,7 +190,7 @@ async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
             monkeypatch.setattr(victim.log, "write", slow)
             await client.submit(b"b", timeout=DEADLINE_S)
             await eventually(is_writing.is_set)
-            assert victim.node.driver.sending._held
+            assert victim.node.driver.peer_sender._held
             victim.node.fail(Broken("on purpose"))
             gate.set()
             assert any(isinstance(inner, Broken) for inner in within(await victim.ended()))
@@ -309,11 +309,11 @@ async def test_ids_that_can_not_be_answered_end_their_link(tmp_path: Path) -> No
 
 
 SERVING: dict[str, tuple[Callable[[Node], Any], str]] = {
-    "its frames": (lambda node: node.doors, "on_client_messages"),
+    "its frames": (lambda node: node.link_handler, "on_client_messages"),
     "a submission": (lambda node: node.driver.clients, "on_submit"),
     "a report": (lambda node: node, "status"),
     "a read": (lambda node: node.driver.clients.reads, "_answer"),
-    "the log": (lambda node: node.driver.clients.followers, "_feed"),
+    "the log": (lambda node: node.driver.clients.subscriptions, "_feed"),
 }
 
 
@@ -343,7 +343,7 @@ async def test_what_fails_on_a_peers_link_ends_that_link_alone(tmp_path: Path, m
     """It is made again, and the cluster goes on meanwhile."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         victim = (await cluster.followers())[0]
-        monkeypatch.setattr(victim.node.doors, "on_peer_messages", broken)
+        monkeypatch.setattr(victim.node.link_handler, "on_peer_messages", broken)
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         await eventually(lambda: victim.node.transport.counts["failed"] > 2)
         monkeypatch.undo()

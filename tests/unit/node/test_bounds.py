@@ -104,7 +104,7 @@ def test_what_is_left_of_a_frame_whose_link_has_ended_is_dropped(monkeypatch: py
         said += 1
         link.is_closed = said >= 3
 
-    monkeypatch.setattr(leader.driver.clients, "say", say)
+    monkeypatch.setattr(leader.driver.clients, "enqueue", say)
     leader.ask(*(Ping(number) for number in range(10_000)))
     leader.turn()
     assert said == 4  # it is looked at after each few messages
@@ -123,7 +123,7 @@ def test_what_one_client_asks_holds_up_nobody_else() -> None:
         cluster.clock.now_s += 0.03
         return b"{}"
 
-    leader.driver.serving._status = slow_status
+    leader.driver.dispatcher._status = slow_status
     for _ in range(100):
         leader.ask(StatusRequest(0), *(Ping(next(nonces)) for _ in range(10)))
     leader.driver.put(ClientMessages(other.number, [Ping(7)]))
@@ -141,7 +141,7 @@ def test_all_that_ask_in_one_turn_how_a_node_is_have_one_answer() -> None:
     """It takes longer to make than anything else that a client may ask for."""
     leader = Drivers().leader()
     made = iter(range(100))
-    leader.driver.serving._status = lambda _part: b"%d" % next(made)
+    leader.driver.dispatcher._status = lambda _part: b"%d" % next(made)
     leader.ask(*(StatusRequest(number) for number in range(1_000)))
     leader.turn()
     assert leader.heard(Status) == [Status(number, b"0") for number in range(1_000)]
@@ -201,7 +201,7 @@ def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
     assert 4 <= made <= 9
     cluster.settle()
     assert [answer.first_id for answer in leader.heard(QueryAnswers)] == list(range(40))
-    assert leader.driver.serving._kept.bytes == 0
+    assert leader.driver.dispatcher._kept.bytes == 0
 
 
 def test_reads_under_way_are_counted_in_bytes() -> None:
@@ -213,10 +213,10 @@ def test_reads_under_way_are_counted_in_bytes() -> None:
     for first in range(3):
         leader.ask(Query(first, False, [bytes(500_000)]))
     leader.turn()
-    assert leader.driver.serving.held_up_s(1, 0.0)
+    assert leader.driver.dispatcher.held_up_s(1, 0.0)
     cluster.until(lambda: not leader.is_leading)
-    assert leader.driver.serving._kept.bytes == 0
-    assert not leader.driver.serving.held_up_s(1, 0.0)
+    assert leader.driver.dispatcher._kept.bytes == 0
+    assert not leader.driver.dispatcher.held_up_s(1, 0.0)
 
 
 def test_what_waits_for_all_clients_together_is_bounded() -> None:
@@ -229,7 +229,7 @@ def test_what_waits_for_all_clients_together_is_bounded() -> None:
     for number, link in enumerate(links, 1):
         clients.open(link)
         link.unsent_bytes = 1  # it takes nothing
-        clients.say(link, TransferAnswer(1, False, ""), number * 150_000)
+        clients.enqueue(link, TransferAnswer(1, False, ""), number * 150_000)
     clients.send()
     assert [link.is_closed for link in links] == [False, False, False, True]
 
@@ -260,9 +260,9 @@ def test_a_long_frame_is_not_gone_through_again_in_each_turn() -> None:
     leader = Drivers().leader()
     link = leader.meet("client/shop", Roles({Role.READ}))
     count = 4096
-    leader.driver.serving.put(ClientMessages(link.number, [Ping(number) for number in range(count)]))
-    while leader.driver.serving.is_awaited():
-        leader.driver.serving.serve(lambda: True, 0.0)
+    leader.driver.dispatcher.put(ClientMessages(link.number, [Ping(number) for number in range(count)]))
+    while leader.driver.dispatcher.is_awaited():
+        leader.driver.dispatcher.serve(lambda: True, 0.0)
     leader.turn()
     assert link.heard == [Pong(number) for number in range(count)]
     assert looked_at < 100 * count

@@ -68,10 +68,10 @@ async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
     """Commands that wait together are one submission, so the cost between the ends is not per command."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"first")
-        before = (await cluster.leader()).node.driver.serving.submissions
+        before = (await cluster.leader()).node.driver.dispatcher.submissions
         replies = await submit_all(client, [b"%d" % number for number in range(500)])
         assert set(replies.values()) == {b"1"}
-        assert (await cluster.leader()).node.driver.serving.submissions - before < 50
+        assert (await cluster.leader()).node.driver.dispatcher.submissions - before < 50
         await cluster.settled()
 
 
@@ -129,7 +129,7 @@ async def test_large_answers_come_as_they_are_taken(tmp_path: Path) -> None:
                 nursery.start_soon(ask, "linearizable")
                 nursery.start_soon(ask, "stale")
         assert sizes == [1_000_000] * 80
-        with pytest.raises(CommandFailed, match="an answer has at most"):
+        with pytest.raises(CommandFailed, match="a query's answer must be at most"):
             await client.query(b"?40000000")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Iterator
+from typing import cast
 
 import pytest
 import structlog
@@ -15,6 +16,7 @@ from replog.apply.outcomes import Replies
 from replog.apply.submissions import OpenSession, session_key
 from replog.errors import Damaged, StorageError, error_text
 from replog.net.link import Link
+from replog.node.clients.position import NodePosition
 from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
@@ -125,7 +127,7 @@ MISTAKES: dict[bytes, BaseException] = {
 
 
 def new_clients() -> Clients:
-    return Clients(Nowhere(), structlog.get_logger(), MemoryQuota(2**20, 100))
+    return Clients(cast("NodePosition", Nowhere()), structlog.get_logger(), MemoryQuota(2**20, 100))
 
 
 def caller(link: ClientLink) -> Caller:
@@ -176,8 +178,8 @@ async def test_what_can_not_be_encoded_ends_its_link_alone(link: Link) -> None:
             clients.open(each)
         for message in (Pong(2**64), NotLeader(NodeId(1), "\ud800")):
             clients.open(link)
-            clients.say(link, message)
-            clients.say(other, Pong(1))
+            clients.enqueue(link, message)
+            clients.enqueue(other, Pong(1))
             clients.send()
             assert link.is_closed
             assert there.recv(100) == encode_frame(Kind.NODE, [Pong(1)])

@@ -165,7 +165,9 @@ async def change_address(cluster: Stage, address: str) -> None:
         for member in cluster.running:
             if member.node.replica.is_leading:
                 member.node.put(ChangeMembers(numbers(1, 2, 3), (), None, (Member(NodeId(1), address),)))
-        return all(member.node.driver.following.reach.addresses[NodeId(1)] == address for member in cluster.running)
+        return all(
+            member.node.driver.peer_handler.address_book.addresses[NodeId(1)] == address for member in cluster.running
+        )
 
     await eventually(is_done, "the others know where n1 is")
 

@@ -26,7 +26,7 @@ async def test_join_finishes_when_the_leader_is_cut_off_while_it_proposes(
     def mute_first_proposer(following: PeerHandler, asked: ChangeMembers, *, is_dry_run: bool) -> NoChange | None:
         refusal = change(following, asked, is_dry_run=is_dry_run)
         if refusal is None and not is_dry_run and not muted:
-            muted.append(following._sending)
+            muted.append(following._peer_sender)
         return refusal
 
     def send_unless_muted(sending: PeerSender, *arguments: Any) -> None:

@@ -177,13 +177,13 @@ def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monke
 
 def test_nothing_that_a_driver_goes_by_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What a record can't answer is refused while it is made; a report on the node may ask for it all the same."""
-    settings_to_tell = ApplyQueue._tell_settings
+    settings_to_tell = ApplyQueue._propose_settings
 
     def look_past(applying: ApplyQueue) -> bool:
         assert applying.applier.digest
         return settings_to_tell(applying)
 
-    monkeypatch.setattr(ApplyQueue, "_tell_settings", look_past)
+    monkeypatch.setattr(ApplyQueue, "_propose_settings", look_past)
     with pytest.raises(AssertionError, match="the driver goes by digest, which is in no record"):
         record_lives(tmp_path)
 

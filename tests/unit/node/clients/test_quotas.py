@@ -30,11 +30,11 @@ def test_nobody_keeps_more_than_is_free(count: int) -> None:
     """One may have half of all, two a third each; there is room for who comes later, and all of it is let go."""
     kept = MemoryQuota(1_200, 1_200)
     for client in itertools.cycle(range(count)):
-        if kept.is_too_much(client):
+        if kept.is_over_quota(client):
             break
         kept.add(client, 1)
     assert kept.bytes == pytest.approx(count * 1_200 / (count + 1), abs=count + 1)
-    assert not kept.is_too_much(count)
+    assert not kept.is_over_quota(count)
     for client, held in list(kept._bytes_of.items()):
         kept.add(client, -held)
     assert (kept.bytes, kept._bytes_of) == (0, {})
@@ -44,10 +44,10 @@ def test_who_has_nothing_here_is_let_in() -> None:
     """Even where one frame was more than there was room for."""
     kept = MemoryQuota(1_000, 10)
     kept.add("flood", 5_000)
-    assert kept.is_too_much("flood")
-    assert not kept.is_too_much("shop")
+    assert kept.is_over_quota("flood")
+    assert not kept.is_over_quota("shop")
     kept.add("shop", 1)
-    assert kept.is_too_much("shop")
+    assert kept.is_over_quota("shop")
 
 
 def test_a_small_submission_counts_as_one_of_so_many() -> None:
@@ -192,7 +192,7 @@ def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
     cluster.settle()
     assert len(flood.slots) > 10
     assert other.slots[0] <= before + 4
-    assert leader.driver.serving._kept.bytes == 0
+    assert leader.driver.dispatcher._kept.bytes == 0
     assert leader.driver.applier.commands_applied == 10_001
 
 
@@ -202,7 +202,7 @@ def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
     leader = cluster.leader()
     flood, other = leader.meet("client/flood"), leader.meet("client/shop")
     order: list[str] = []
-    leader.driver.clients.reads._speaker.say = lambda link, message, _weight=0: order.append(  # type: ignore[method-assign]
+    leader.driver.clients.reads._send = lambda link, message, _weight=0: order.append(
         "other" if link is other else "flood"
     )
     leader.driver.put(ClientMessages(flood.number, [Query(number, True, [b"total"] * 100) for number in range(1_000)]))
@@ -217,9 +217,7 @@ def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
     cluster = Drivers()
     leader = cluster.leader()
     order: list[str] = []
-    leader.driver.clients.reads._speaker.say = lambda link, _message, _weight=0: order.append(  # type: ignore[method-assign]
-        link.peer_address
-    )
+    leader.driver.clients.reads._send = lambda link, _message, _weight=0: order.append(link.peer_address)
     for requests in ([], [b"a"]):
         link = leader.meet("client/" + "shop" * len(requests))
         leader.driver.put(ClientMessages(link.number, [Query(number, True, requests) for number in range(250)]))
@@ -245,7 +243,8 @@ def test_many_links_of_one_name_have_one_turn() -> None:
     flood = [leader.meet("client/nobody", frozenset()) for _ in range(50)]
     other = leader.meet("client/shop")
     order: list[object] = []
-    leader.driver.clients.say = lambda link, _message, _weight=0: order.append(link)  # type: ignore[method-assign]
+    leader.driver.clients.enqueue = lambda link, _message, _weight=0: order.append(link)  # type: ignore[method-assign]
+    leader.driver.clients.reads._send = leader.driver.clients.enqueue
     for _ in range(2):
         for link in flood:
             leader.driver.put(ClientMessages(link.number, [Query(0, True, []), Ping(0)] * 128))
@@ -266,7 +265,7 @@ def test_whatever_waits_takes_room(message: ClientMessage) -> None:
     leader = cluster.leader()
     one, same, other = (leader.meet(name, frozenset()) for name in ("client/nobody", "client/nobody", "client/shop"))
     cluster.settle()
-    serving = leader.driver.serving
+    serving = leader.driver.dispatcher
     leader.driver.put(ClientMessages(one.number, [message] * 501))
     held = [serving.held_up_s(link.number, cluster.clock.now_s) > 0 for link in (one, same, other)]
     assert held == [True, True, False]
@@ -283,7 +282,7 @@ def test_reads_of_nothing_take_room_until_they_are_answered() -> None:
         node.is_alone = True  # nothing is confirmed
     leader.ask(*[Query(0, False, [])] * 501)
     leader.turn()
-    assert leader.driver.serving.held_up_s(leader.link.number, cluster.clock.now_s)
+    assert leader.driver.dispatcher.held_up_s(leader.link.number, cluster.clock.now_s)
 
 
 def test_what_is_above_its_rate_is_refused_as_overload() -> None:
@@ -298,10 +297,10 @@ def test_what_is_above_its_rate_is_refused_as_overload() -> None:
     cluster.settle()
     refused = [told for told in greedy.link.heard if isinstance(told, SubmissionRefused)]
     assert [(told.first_sequence, told.code) for told in refused] == [(121, "overloaded")]
-    assert "client/greedy asks for more than tenant_commands_per_s_max" in refused[0].reason
+    assert "client/greedy exceeds the rate limit ([node] tenant_commands_per_s_max" in refused[0].reason
     assert [told.code for told in greedy.link.heard if isinstance(told, QueryRefused)] == ["overloaded"]
     assert {type(told) for told in other.link.heard[1:]} == {Replies, QueryAnswers}
-    assert leader.driver.serving.held_up_s(greedy.link.number, cluster.clock.now_s) > 0
-    assert leader.driver.serving.held_up_s(other.link.number, cluster.clock.now_s + 1) == 0
+    assert leader.driver.dispatcher.held_up_s(greedy.link.number, cluster.clock.now_s) > 0
+    assert leader.driver.dispatcher.held_up_s(other.link.number, cluster.clock.now_s + 1) == 0
     cluster.clock.now_s += 5
-    assert leader.driver.serving.held_up_s(greedy.link.number, cluster.clock.now_s) == 0
+    assert leader.driver.dispatcher.held_up_s(greedy.link.number, cluster.clock.now_s) == 0

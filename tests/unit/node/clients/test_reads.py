@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
+from replog.node.clients.position import NodePosition
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.reads import ANSWERS_BYTES_MAX, ClientReads
 from replog.node.interface.authorization import Caller
-from replog.node.interface.client_link import ClientLink, NodePosition
+from replog.node.interface.client_link import ClientLink
 from replog.wire.client_messages import Query
 
 COUNT = 1_000
@@ -52,6 +53,17 @@ class Position:
     applied_through = 1
 
 
+def new_reads(hall: Any, quota: MemoryQuota) -> ClientReads:
+    return ClientReads(
+        cast("NodePosition", Position()),
+        quota,
+        send=hall.say,
+        redirect=lambda _link: None,
+        attempt=hall.attempt,
+        is_connected=hall.is_here,
+    )
+
+
 def asked_by(reads: ClientReads, link: Link, count: int) -> None:
     caller = Caller(cast("ClientLink", link), "", frozenset())
     for number in range(count):
@@ -68,7 +80,7 @@ def answer(reads: ClientReads, hall: Hall) -> bool:
 def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
     """Each turn looked at all of them, and everybody's commands waited for that."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
-    reads = ClientReads(cast("NodePosition", Position()), cast("Any", hall), kept)
+    reads = new_reads(hall, kept)
     slow, other = Link(1), Link(2)
     asked_by(reads, slow, COUNT)
     answer(reads, hall)
@@ -94,7 +106,7 @@ def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
 def test_what_a_link_has_not_taken_goes_with_it() -> None:
     """Its share is free again at once."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
-    reads = ClientReads(cast("NodePosition", Position()), cast("Any", hall), kept)
+    reads = new_reads(hall, kept)
     slow = Link(1)
     asked_by(reads, slow, COUNT)
     answer(reads, hall)

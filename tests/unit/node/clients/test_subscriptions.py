@@ -8,9 +8,10 @@ from typing import Any, cast
 import pytest
 
 from replog.apply.metadata import Restored
+from replog.node.clients.position import NodePosition
 from replog.node.clients.subscriptions import Subscriptions
 from replog.node.interface.authorization import Caller
-from replog.node.interface.client_link import ClientLink, NodePosition
+from replog.node.interface.client_link import ClientLink
 from replog.paxos.ballot import BALLOT_ZERO, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.client_messages import REPLACED, Entries, Follow, RequestRefused
@@ -55,6 +56,10 @@ class Speaker:
         return serve(*arguments)
 
 
+def new_subscriptions(position: Position, speaker: Any) -> Subscriptions:
+    return Subscriptions(cast("NodePosition", position), send=speaker.say, attempt=speaker.attempt)
+
+
 def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[AcceptedSlot]:
     return [AcceptedSlot(Slot(slot), BALLOT_ZERO, 0, b"value") for slot in range(first, last + 1)]
 
@@ -62,7 +67,7 @@ def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[
 def test_nobody_is_looked_at_who_has_everything() -> None:
     """Each turn looked at every follower: thousands of them slowed all commands."""
     position, speaker = Position(), Speaker()
-    followers = Subscriptions(cast("NodePosition", position), cast("Any", speaker))
+    followers = new_subscriptions(position, speaker)
     links = [Link(number) for number in range(100)]
 
     def follow(link: Link, credit: int) -> None:
@@ -95,7 +100,7 @@ def test_nobody_is_looked_at_who_has_everything() -> None:
 def test_who_follows_hears_how_the_log_began_as_soon_as_it_is_known() -> None:
     """Also who waits for a slot that a log begun anew has not come to, and once."""
     position, speaker = Position(), Speaker()
-    followers = Subscriptions(cast("NodePosition", position), cast("Any", speaker))
+    followers = new_subscriptions(position, speaker)
     followers.follow(Caller(cast("ClientLink", Link(1)), "", frozenset()), Follow(100, 10), 100)
     followers.feed(read_log, lambda: False)
     assert not speaker.told
@@ -113,12 +118,12 @@ def test_what_a_restored_cluster_never_had_is_not_called_compacted(wanted: int, 
     position, speaker = Position(), Speaker()
     position.restored = Restored(b"before", Slot(7), 0, Slot(1_007))
     position.through, position.gone = Slot(1_020), Slot(1_010)
-    followers = Subscriptions(cast("NodePosition", position), cast("Any", speaker))
+    followers = new_subscriptions(position, speaker)
     followers.follow(Caller(cast("ClientLink", Link(1)), "", frozenset()), Follow(wanted, 10), 100)
     followers.feed(read_log, lambda: False)
     if is_replaced:
         assert isinstance(speaker.last, RequestRefused)
         assert speaker.last.code == REPLACED
-        assert "restored from what another one had at slot 7," in speaker.last.reason
+        assert "restored from a backup taken at slot 7 and" in speaker.last.reason
     else:
         assert speaker.last == Entries([], position.gone)

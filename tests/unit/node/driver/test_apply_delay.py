@@ -55,11 +55,11 @@ def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float,
     """Within a heartbeat, whatever is set."""
     stream = Stream(gather_s=gather_s)
     assert stream.gathered >= 5
-    due_s = stream.driver.applying.deadline_s
+    due_s = stream.driver.apply_queue.deadline_s
     assert stream.driver.deadline_s <= due_s <= stream.cluster.clock.now_s + within_s
     stream.cluster.clock.now_s = due_s
     stream.follower.turn()
-    assert (stream.gathered, stream.driver.applying.deadline_s) == (0, math.inf)
+    assert (stream.gathered, stream.driver.apply_queue.deadline_s) == (0, math.inf)
 
 
 def test_it_can_be_switched_off() -> None:

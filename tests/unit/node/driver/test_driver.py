@@ -147,12 +147,12 @@ def test_a_node_says_how_it_is_when_all_of_a_turn_is_done() -> None:
     """Its core may know of new members before the rest follows them: nobody hears of these without their addresses."""
 
     def versions(driver: Driver, _part: str) -> bytes:
-        return b"%d %d" % (driver.replica.membership.version, driver.following.reach.version)
+        return b"%d %d" % (driver.replica.membership.version, driver.peer_handler.address_book.version)
 
     cluster = Drivers()
     leader = cluster.leader()
     for node in cluster.nodes:
-        node.driver.serving._status = partial(versions, node.driver)
+        node.driver.dispatcher._status = partial(versions, node.driver)
     leader.ask(ChangeMembersRequest(1, (NodeId(1), N2), (N3,)))
     while any(node.driver.replica.membership.version == 1 for node in cluster.nodes):
         cluster.clock.now_s += drivers.STEP_S
@@ -194,7 +194,7 @@ def test_followers_of_the_log_have_turns_by_name() -> None:
     many, other = [leader.meet("client/many") for _ in range(20)], leader.meet("client/shop")
     for link in (*many, other):
         leader.driver.put(ClientMessages(link.number, [Follow(1, 1000)]))
-    followers = leader.driver.clients.followers
+    followers = leader.driver.clients.subscriptions
     for turn in range(1, 41):
         leader.turn()
         assert sum(pieces_of(link) for link in (*many, other)) <= 3 * turn
@@ -269,7 +269,7 @@ def test_a_follower_with_no_room_for_reads_says_that_it_does_not_lead() -> None:
     """Whoever is told to wait would wait at the wrong node."""
     cluster = Drivers()
     follower = next(node for node in cluster.nodes if node is not cluster.leader())
-    replica, caller = follower.driver.replica, follower.driver.serving._callers[follower.link.number]
+    replica, caller = follower.driver.replica, follower.driver.dispatcher._callers[follower.link.number]
     replica.options = attrs.evolve(replica.options, reads_waiting_max=1)
     follower.driver.clients.reads.begin(caller, Query(9, False, [b"total"]), 0.0)  # of a leadership that is over
     follower.ask(Query(1, False, [b"total"]))
@@ -510,7 +510,7 @@ def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_
     cluster.settle()
     genesis = leader.driver.applier.genesis
     leader.store.put_record(GENESIS_KEY, None)
-    leader.driver.applying.begin_anew()
+    leader.driver.apply_queue.begin_anew()
     assert leader.driver.applier.genesis == genesis != b""
 
 
@@ -520,11 +520,11 @@ def test_what_was_counted_outlives_the_state() -> None:
     leader = cluster.leader()
     leader.submit(b"a", b"b")
     cluster.settle()
-    applying = leader.driver.applying
+    applying = leader.driver.apply_queue
     before = applying.counts()
     assert before["commands_applied"] == leader.driver.applier.commands_applied == 2
     applying.begin_anew()
-    assert leader.driver.applying.applier.commands_applied == 0
+    assert leader.driver.apply_queue.applier.commands_applied == 0
     assert applying.counts() == before
 
 

@@ -50,13 +50,10 @@ async def test_the_parts_add_up(tmp_path: Path) -> None:
 def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
     """Not for a disk that was done long ago: whoever reads that would exchange it."""
     now_s = 10.0
-    driver: Any = SimpleNamespace(
-        replica=SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0),
-        serving=SimpleNamespace(is_awaited=False),
-        clients=SimpleNamespace(timed={}, on_outcomes=lambda *_: None),
-        applied_through=Slot(7),
-    )
-    times = SlotTimes(driver, lambda: now_s)
+    replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
+    position: Any = SimpleNamespace(applied_through=Slot(7))
+    clients: Any = SimpleNamespace(timed={}, on_outcomes=lambda *_: None)
+    times = SlotTimes(replica, position, clients, lambda: False, lambda: now_s)
     record = AcceptedSlot(Slot(7), Ballot(1, NodeId(1)), 0, b"")
     times.on_proposed(1, [record])
     now_s += 0.3

@@ -18,7 +18,7 @@ def test_before_the_first_change_the_configuration_counts() -> None:
     """The lower id of two dials, then the other; a lone command asks the members in the configuration's order."""
     reach = AddressBook(N2, SEEDS, FOUNDERS)
     assert list(reach.addresses.items()) == list(SEEDS.items())
-    assert reach.ways == {N1: Route(("a:1",), SECOND_S), N3: Route(("c:3",))}
+    assert reach.routes == {N1: Route(("a:1",), SECOND_S), N3: Route(("c:3",))}
 
 
 def test_then_the_log_counts_where_it_says_something() -> None:
@@ -26,26 +26,26 @@ def test_then_the_log_counts_where_it_says_something() -> None:
     reach = AddressBook(N3, SEEDS, FOUNDERS)
     reach.follow(LATER)
     assert reach.addresses == {N3: "cc:3", N2: "b:2", N4: "d:4"}
-    assert reach.ways == {N2: Route(("b:2",), SECOND_S), N4: Route(("d:4",))}
+    assert reach.routes == {N2: Route(("b:2",), SECOND_S), N4: Route(("d:4",))}
 
 
 def test_where_log_and_configuration_differ_both_are_tried() -> None:
     """When all have moved there is no quorum for new addresses in the log, unless the configuration's are tried too."""
     reach = AddressBook(N2, {**SEEDS, N4: "dd:4"}, LATER)
     assert reach.addresses[N3] == "cc:3"
-    assert reach.ways == {N3: Route(("cc:3", "c:3")), N4: Route(("d:4", "dd:4"))}
+    assert reach.routes == {N3: Route(("cc:3", "c:3")), N4: Route(("d:4", "dd:4"))}
 
 
 def test_a_member_without_an_address_is_waited_for() -> None:
     """Nobody can dial it; it can."""
-    assert AddressBook(N2, {}, FOUNDERS).ways == {}
+    assert AddressBook(N2, {}, FOUNDERS).routes == {}
     assert AddressBook(N2, {}, FOUNDERS).addresses == {N1: "", N2: "", N3: ""}
 
 
 def test_whom_to_ask_first_is_dialled_unless_it_was_removed() -> None:
     """A node that is named and unknown may have joined while this one was away (M6); an id is never used again (M8)."""
-    assert AddressBook(N1, {**SEEDS, N9: "z:9"}, FOUNDERS).ways[N9] == Route(("z:9",))
-    assert N1 not in AddressBook(N3, SEEDS, LATER).ways
+    assert AddressBook(N1, {**SEEDS, N9: "z:9"}, FOUNDERS).routes[N9] == Route(("z:9",))
+    assert N1 not in AddressBook(N3, SEEDS, LATER).routes
 
 
 @pytest.mark.parametrize(

@@ -98,12 +98,12 @@ def test_roles_follow_from_who_somebody_is_proved_to_be(
 @pytest.mark.parametrize(
     ("rules", "problem"),
     [
-        ({"client/x": ["peer"]}, "'client/x' has the role 'peer'; there are read, write, backup, admin"),
-        ({"client/x": "read"}, 'roles are a list, like ["read", "write"]'),
-        ({"client/x": 3}, "roles are a list"),
-        ({"node/n1": ["read"]}, "a node may do everything"),
-        ({"shop": ["read"]}, 'write "client/NAME"'),
-        ({"client/": ["read"]}, 'write "client/NAME"'),
+        ({"client/x": ["peer"]}, "'client/x' has the role 'peer'; the valid roles are read, write, backup, admin"),
+        ({"client/x": "read"}, 'roles must be a list, like ["read", "write"]'),
+        ({"client/x": 3}, "roles must be a list"),
+        ({"node/n1": ["read"]}, "nodes always have all roles"),
+        ({"shop": ["read"]}, 'use "client/NAME"'),
+        ({"client/": ["read"]}, 'use "client/NAME"'),
     ],
 )
 def test_a_rule_that_can_not_be_meant_is_named(rules: dict[str, Any], problem: str) -> None:

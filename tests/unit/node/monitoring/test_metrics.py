@@ -97,8 +97,8 @@ async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: 
         (tmp_path / "n1" / name).mkdir(parents=True)
     monkeypatch.setattr(os, "statvfs", look)
     async with stage(tmp_path, count=1) as cluster:
-        await eventually(lambda: cluster[1].node.pulse.disk_free_bytes == 5 * 4096, "it has looked")
-        assert cluster[1].node.pulse.disk_size_bytes == 50 * 4096
+        await eventually(lambda: cluster[1].node.sampler.disk_free_bytes == 5 * 4096, "it has looked")
+        assert cluster[1].node.sampler.disk_size_bytes == 50 * 4096
 
 
 def test_a_histogram_counts_what_is_below_each_bound() -> None:
@@ -193,10 +193,13 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
         await client.submit_many([b"a", b"b"])
         node = cluster[1].node
         with trio.fail_after(10):
-            while node.pulse.activity == Activity():  # noqa: ASYNC110
+            while node.sampler.activity == Activity():  # noqa: ASYNC110
                 await trio.sleep(0.05)
-        assert (node.pulse.activity.commands, node.pulse.activity.slots) == (2, 3)  # the ballot's first, the session
-        assert node.pulse.log_begins_ms > 0
+        assert (node.sampler.activity.commands, node.sampler.activity.slots) == (
+            2,
+            3,
+        )  # the ballot's first, the session
+        assert node.sampler.log_begins_ms > 0
         assert "replog_log_oldest_age_seconds " in metrics(node)
         assert b'"columns":["at_ms"' in told(node, "history")
         assert b"driver_events" in told(node, "debug")

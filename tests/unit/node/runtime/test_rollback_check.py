@@ -18,7 +18,7 @@ from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import Event, PeerOpened, Remembered
-from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, RollbackCheck
+from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.watermark import NO_MEMORY, Watermark
@@ -33,17 +33,12 @@ LONG_S = 1e6
 """Whoever runs for so long has greeted itself."""
 
 
-class Asker:
-    """A node as its recollections see it."""
+def rollback_check(node: DrivenNode, ask: Ask) -> RollbackCheck:
+    def deliver(event: Event) -> None:
+        node.driver.put(event)
+        node.turn()
 
-    def __init__(self, node: DrivenNode) -> None:
-        self.driver: Driver = node.driver
-        self.log = SteadyLog(log)
-        self._node = node
-
-    def put_at_once(self, event: Event) -> None:
-        self.driver.put(event)
-        self._node.turn()
+    return RollbackCheck(node.driver.replica, node.driver.peer_handler, SteadyLog(log), deliver, ask)
 
 
 def more_than(driver: Driver) -> Watermark:
@@ -64,9 +59,9 @@ def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
     leader.submit(b"a")
     cluster.settle()
     assert leader.driver.replica.chosen_through == chosen_through
-    assert (silent.driver.replica.is_voting, silent.driver.following.problem) == (
+    assert (silent.driver.replica.is_voting, silent.driver.peer_handler.problem) == (
         False,
-        f"it may have forgotten what n{other.number} heard from it, and asks there",
+        f"it may have lost data that it acknowledged to n{other.number}, and is verifying that",
     )
     cluster.clock.now_s += 1.0
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, uptime_s=0.0))
@@ -74,7 +69,7 @@ def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
     assert not silent.driver.replica.is_voting  # it was started again since, and knows nothing of what it said
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, LONG_S))
     cluster.until(lambda: leader.driver.replica.chosen_through > chosen_through)
-    assert (silent.driver.replica.is_voting, silent.driver.following.problem) == (True, "")
+    assert (silent.driver.replica.is_voting, silent.driver.peer_handler.problem) == (True, "")
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -94,7 +89,7 @@ def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
     cluster.clock.now_s += 5.0
     cluster.settle()
     assert not leader.is_leading
-    leader.driver.put(Remembered(NodeId(9), leader.driver.following.doubts[NodeId(9)].had, LONG_S))
+    leader.driver.put(Remembered(NodeId(9), leader.driver.peer_handler.suspected_rollbacks[NodeId(9)].had, LONG_S))
     cluster.until_led()
     assert leader.driver.replica.is_voting
 
@@ -104,13 +99,13 @@ def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since
     cluster = Drivers()
     leader = cluster.leader()
     driver = next(node.driver for node in cluster.nodes if node is not leader)
-    following = PeerHandler(driver.replica, {}, driver.following._peers, driver.sending)
+    following = PeerHandler(driver.replica, {}, driver.peer_handler._peers, driver.peer_sender)
     leader.submit(b"a")
     cluster.settle()
     once = driver.replica.memory
     following.on_opened(PeerOpened(leader.number, once), 1.0)
     following.on_opened(PeerOpened(leader.number, NO_MEMORY), 2.0)  # it was started again, before anybody answered
-    assert following.doubts
+    assert following.suspected_rollbacks
     with pytest.raises(SetBack, match="its log went to slot"):
         following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
 
@@ -127,14 +122,14 @@ HEARD: dict[str, dict[str, Any]] = {
 async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clock: trio.testing.MockClock) -> None:
     """At each address that is known. Silence is no answer, nor is that of another node; a person hears of it once."""
     node = Drivers()[1]
-    node.driver.following.reach.ways[N2] = Route(("left:1", "n2:1"))
+    node.driver.peer_handler.address_book.routes[N2] = Route(("left:1", "n2:1"))
     node.driver.put(PeerOpened(N2, more_than(node.driver)))
     node.turn()
     status = NodeStatus(node="n2", cluster_id="", uptime_s=LONG_S, **HEARD[heard])
     answers = [None, Status(1, b"{"), Status(1, encode_status(evolve(status, node="n3"))), None]
 
     async def ask(address: str) -> Answer[Status]:
-        assert node.driver.following.doubts
+        assert node.driver.peer_handler.suspected_rollbacks
         if address == "left:1":
             return answer_from(address, None)
         assert address == "n2:1"
@@ -143,13 +138,13 @@ async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clo
     ends = heard in ("more slots", "a later ballot")
     with capture_logs() as lines, trio.move_on_after(5.5 * ASKED_EACH_S):
         with pytest.raises(ExceptionGroup) if ends else nullcontext() as raised:
-            await RollbackCheck(Asker(node), ask).run()
+            await rollback_check(node, ask).run()
         assert raised is None or raised.group_contains(SetBack)
     assert [(line["peer"], line["reason"]) for line in lines if line["event"] == "memory_doubted"] == [
         ("n2", "left:1: connection refused; n2:1: connection refused")
     ]
     assert not answers
-    assert bool(node.driver.following.doubts) == ends  # a node that ends settles nothing
+    assert bool(node.driver.peer_handler.suspected_rollbacks) == ends  # a node that ends settles nothing
 
 
 def answer_from(address: str, reply: Status | None) -> Answer[Status]:
@@ -166,20 +161,20 @@ async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_cloc
     node.driver.put(PeerOpened(NodeId(9), more_than(node.driver)))
     node.turn()
     with capture_logs() as lines, trio.move_on_after(1.5 * TOLD_EACH_S):
-        await RollbackCheck(Asker(node), nobody_is_asked).run()
+        await rollback_check(node, nobody_is_asked).run()
     assert [(line["peer"], line["reason"], "`replog rejoin DIR`" in line["next"]) for line in lines] == 2 * [
-        ("n9", "this node knows no address to ask at", True)
+        ("n9", "no address is known for this peer", True)
     ]
-    assert node.driver.following.problem == (
-        "it may have forgotten what n9 heard from it, and knows no address of n9 to ask at"
+    assert node.driver.peer_handler.problem == (
+        "it may have lost data that it acknowledged to n9, and has no address of n9 to verify that"
     )
 
 
 def test_who_proves_his_name_is_believed_at_once() -> None:
     """There is nobody to ask where all others were replaced, and no need to."""
     driver = Drivers()[1].driver
-    with pytest.raises(SetBack, match="forgotten what n9 heard from it"):
-        driver.following.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
+    with pytest.raises(SetBack, match="lost data that it acknowledged to n9"):
+        driver.peer_handler.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
 
 
 async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
@@ -191,7 +186,7 @@ async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
         await eventually(lambda: peers.remembered(member.number, b"").log_through, "the leader has heard what it has")
         await member.stop()
         member.log, member.state = MemoryLog(member.number, member.node.replica.membership), MemoryState()
-        member.new_node().recollections._ask = nobody_is_asked
+        member.new_node().rollback_check._ask = nobody_is_asked
         await member.run()
         assert isinstance(await member.ended(), SetBack)
 
@@ -213,7 +208,7 @@ async def test_a_node_answers_others_what_it_heard_whoever_may_read(tmp_path: Pa
             member.config = evolve(member.config, access={"anonymous": ["write"]})
             await member.start()
         await cluster.leader()
-        answer = await cluster[1].node.recollections._ask(cluster[2].address)
-        assert cluster[1].node.recollections._heard_by(N2, answer) is not None
+        answer = await cluster[1].node.rollback_check._ask(cluster[2].address)
+        assert cluster[1].node.rollback_check._heard_by(N2, answer) is not None
         whole = await ask(cluster[2].address, StatusRequest(1), Status, timeout_s=DEADLINE_S)
         assert whole.problem.startswith("anonymous lacks the role read")

@@ -253,7 +253,7 @@ async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
     async with stage(tmp_path, count=2, tls=folder) as cluster:
         shutil.copy(folder / "n2" / "tls.crt", folder / "n1" / "tls.crt")
         node = cluster[1].node
-        assert (await node.recollections._ask(cluster[2].address)).reply is not None
+        assert (await node.rollback_check._ask(cluster[2].address)).reply is not None
         assert set((await _ask_all(node.transport.trust, cluster.endpoints))["nodes"]) == {"n1", "n2"}
 
 
@@ -291,7 +291,7 @@ async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certi
             sock.send(hello[: 1 + number % (len(hello) - 1)])
         async with cluster.client() as client:
             assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
-        await eventually(lambda: not len(cluster[1].node.transport.places))
+        await eventually(lambda: not len(cluster[1].node.transport.limiter))
         for sock in slow:
             sock.close()
 
@@ -335,7 +335,7 @@ async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_pat
         link = Link(await socket_to(cluster[1]), ANYTHING)
         with trio.fail_after(DEADLINE_S):
             await link.secure(stolen, is_server=False)
-            await eventually(lambda: cluster[1].node.transport.places._guests)
+            await eventually(lambda: cluster[1].node.transport.limiter._guests)
             authority = Authority(folder)
             authority.begin_replacement()
             for number in (1, 2, 3):

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog.net.link import Link
-from replog.node.transport.connection_limits import ConnectionLimiter, PlaceCount, count_places
+from replog.node.transport.connection_limits import ConnectionLimiter, ConnectionLimits, compute_connection_limits
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import VISITOR_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
@@ -18,7 +18,7 @@ from tests.unit.node.stage import eventually, stage
 
 from .test_transport import ANYTHING, is_dropped, raw_socket, said, say_hello
 
-COUNT = PlaceCount(clients_wanted=2, clients=2, guests=3, visitors=2, descriptors=100)
+COUNT = ConnectionLimits(clients_wanted=2, clients=2, guests=3, visitors=2, descriptors=100)
 
 
 class Guest:
@@ -54,7 +54,7 @@ def test_clients_fill_their_places_and_visitors_have_others() -> None:
     for _ in range(3):
         (link,) = guests(places, 1)
         refused.append(places.seat(link, is_visitor=False))
-    assert refused == ["", "", "all 2 places for clients are taken; try another node, or later"]
+    assert refused == ["", "", "all 2 client connections are in use; try another node, or later"]
     visitors = []
     for _ in range(3):
         (link,) = guests(places, 1)
@@ -76,7 +76,7 @@ def come(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, st
 
 def test_who_has_the_most_places_gives_one_up() -> None:
     """Whoever comes from elsewhere, or under another name, gets in; and nobody takes a place from his equal."""
-    places = ConnectionLimiter(PlaceCount(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
+    places = ConnectionLimiter(ConnectionLimits(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
     greedy = [come(places, "10.0.0.1")[0] for _ in range(4)]
     assert "taken" in come(places, "10.0.0.1")[1]
     other, refusal = come(places, "10.0.0.2")
@@ -93,10 +93,12 @@ def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
     places = ConnectionLimiter(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
     first, _ = come(places, "10.0.0.1", "shop")
     come(places, "10.0.0.2", "shop")
-    assert come(places, "10.0.0.3", "shop")[1] == ("client/shop has all of the 2 connections here that a name may have")
+    assert come(places, "10.0.0.3", "shop")[1] == (
+        "client/shop has reached its limit of 2 connections (name_connections_max)"
+    )
     come(places, "10.0.0.1")
     come(places, "10.0.0.1")
-    assert "10.0.0.1 has all of the 3 connections" in come(places, "10.0.0.1", "other")[1]
+    assert "10.0.0.1 has reached its limit of 3 connections" in come(places, "10.0.0.1", "other")[1]
     places.leave(first)
     assert come(places, "10.0.0.1", "shop")[1] == ""
 
@@ -126,7 +128,7 @@ def test_no_descriptor_left_costs_the_oldest_guest() -> None:
 @pytest.mark.parametrize("descriptors", [16, 64, 256, 1024, 20_000])
 def test_places_follow_the_limit_of_open_files(descriptors: int) -> None:
     """Together they never take more than there is, and what is too small is said."""
-    count = count_places(2_000, 3, descriptors)
+    count = compute_connection_limits(2_000, 3, descriptors)
     assert count.clients >= 1
     if descriptors >= 256:
         assert count.clients + count.guests + count.visitors < descriptors - 64
@@ -142,7 +144,7 @@ async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path
         held = [await say_hello(leader, Hello(b"", 0, b"", "holds on")) for _ in range(3)]
         assert not any(welcome.refusal for _, welcome in held)
         refused, welcome = await say_hello(leader, Hello(b"", 0, b"", "too many"))
-        assert welcome.refusal == "all 3 places for clients are taken; try another node, or later"
+        assert welcome.refusal == "all 3 client connections are in use; try another node, or later"
         assert await is_dropped(refused)
         visitor, welcome = await say_hello(leader, Hello(b"", 0, b"", VISITOR_NAME))
         assert not welcome.refusal
@@ -162,8 +164,8 @@ async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path
 async def test_a_flood_that_says_nothing_keeps_nobody_out(tmp_path: Path) -> None:
     """Guests wait at the door, and the one that speaks is let in."""
     async with stage(tmp_path, count=1) as cluster:
-        places = cluster[1].node.transport.places
-        places.count = PlaceCount(clients_wanted=50, clients=50, guests=5, visitors=2, descriptors=100)
+        places = cluster[1].node.transport.limiter
+        places.count = ConnectionLimits(clients_wanted=50, clients=50, guests=5, visitors=2, descriptors=100)
         silent = [Link(await raw_socket(cluster[1]), ANYTHING) for _ in range(60)]
         await eventually(lambda: len(places) == 5)
         link, welcome = await say_hello(cluster[1], Hello(b"", 0, b""))

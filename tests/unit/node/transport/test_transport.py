@@ -215,7 +215,7 @@ async def test_too_many_connections_are_not_taken(tmp_path: Path) -> None:
         await eventually(lambda: cluster[1].node.transport.counts["connections_max"] == 40)
         for link in links:
             link.close()
-        await eventually(lambda: not len(cluster[1].node.transport.places))
+        await eventually(lambda: not len(cluster[1].node.transport.limiter))
         assert await is_serving(cluster[1])
 
 
@@ -299,7 +299,7 @@ async def test_a_frame_that_has_come_waits_for_room(tmp_path: Path, monkeypatch:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Ping(1)]))
         assert await said(link) == [Pong(1)]
-        serving = cluster[1].node.driver.serving
+        serving = cluster[1].node.driver.dispatcher
         with monkeypatch.context() as held:
             held.setattr(serving, "held_up_s", lambda _client, _now_s: math.inf)
             link.write(encode_frame(Kind.CLIENT, [Ping(7)]))
@@ -331,7 +331,7 @@ def hello_of(member: Member, **changes: object) -> Hello:
         ({"node": -1}, "not another member"),
         ({"incarnation": b"another life...."}, "n2 has another incarnation"),
         ({"sought": 4}, "n1 answers at the address of n4"),
-        ({"node": 0, "cluster": b"another cluster!"}, "then make a new client"),
+        ({"node": 0, "cluster": b"another cluster!"}, "then create a new client"),
         ({"terms": machine_terms(SessionOptions(sessions_max=7))}, "[sessions] sessions_max: 10000 here, 7 there"),
         ({"terms": (*TERMS[:2], ("Python", "cpython-399"), *TERMS[3:])}, "here, cpython-399 there"),
         ({"terms": ()}, f"the replicated machine's version: {APPLY_VERSION} here, unknown there"),

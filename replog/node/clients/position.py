@@ -1,0 +1,43 @@
+"""The node's position in the log, as reported to clients."""
+
+from __future__ import annotations
+
+from replog.apply.applier import Applier
+from replog.apply.metadata import Restored
+from replog.node.interface.address_book import AddressBook
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.replica import Replica
+
+
+class NodePosition:
+    """Reports how far the node has applied and compacted its log, and which node is the leader."""
+
+    def __init__(self, replica: Replica, address_book: AddressBook, applier: Applier) -> None:
+        self._replica = replica
+        self._address_book = address_book
+        self.applier = applier
+        """The current applier. The driver replaces it when a snapshot is installed, so do not cache it."""
+
+    @property
+    def applied_through(self) -> Slot:
+        return self.applier.applied_through
+
+    @property
+    def genesis(self) -> bytes:
+        """The identifier of the log's first batch; empty if it is not known yet."""
+        return self.applier.genesis
+
+    @property
+    def restored(self) -> Restored | None:
+        """The backup that the cluster was restored from, if any."""
+        return self.applier.restored
+
+    def gone_through(self, slot: Slot) -> Slot:
+        """Return the compaction point, or ``slot`` if that slot is corrupt here and no peer's log still has it."""
+        is_lost = self._replica.is_damaged(slot) and self._replica.peers.are_without(slot)
+        return slot if is_lost else self._replica.compacted_through
+
+    def leader_address(self) -> tuple[NodeId, str]:
+        """Return the leader's id and address, or ``(0, "")`` if no leader is known."""
+        leader = self._replica.leader
+        return (NodeId(0), "") if leader is None else (leader, self._address_book.addresses.get(leader, ""))

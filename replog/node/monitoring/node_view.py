@@ -45,6 +45,7 @@ class Observed(Protocol):
     @property
     def applied_through(self) -> int: ...
 
+    @property
     def applier(self) -> Applier: ...
 
     @property

@@ -328,7 +328,7 @@ class StateJobs:
         self._compact_log()
 
     def _on_scrubbed(self, found: tuple[bytes, list[Damaged]], now_s: float) -> None:
-        """Schedule the next scrub. Raise ``Damaged`` if this one found corruption, because the state is then unusable."""
+        """Schedule the next scrub. Raise ``Damaged`` if this one found corruption, which makes the state unusable."""
         self._scrub_cursor, damaged = found
         self._scrub_at_s = now_s + self._options.scrub_interval_s
         if damaged:

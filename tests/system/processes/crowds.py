@@ -60,7 +60,7 @@ def connected(address: str, *, receive_bytes: int = 0) -> tuple[socket.socket, b
         welcome = sock.recv(4096)
     except OSError:
         welcome = b""
-    return sock, len(welcome) > HEADER_BYTES and b"places for clients" not in welcome
+    return sock, len(welcome) > HEADER_BYTES and b"client connections are in use" not in welcome
 
 
 @contextmanager

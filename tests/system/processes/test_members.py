@@ -129,7 +129,7 @@ async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> 
             with suppress(ReplogError):
                 await cluster.start("n3")
             assert await cluster.wait_ended("n3") == SetBack.exit_code
-            assert "has forgotten what" in cluster.log_path("n3").read_text()
+            assert "has lost data that it acknowledged" in cluster.log_path("n3").read_text()
             await cluster.start("n3")
             assert not (await ask_status(cluster.endpoint("n3"))).is_voting
             await the_load.goes_on()

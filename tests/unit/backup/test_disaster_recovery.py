@@ -190,7 +190,7 @@ async def test_the_recovered_cluster_lives(quick_path: Path) -> None:
         assert (await client.submit(b"new")).slot > 10**9
         await cluster.join()
         assert (await client.submit(b"new")).reply == b"2"
-        assert "has taken the place of" in await greeted(cluster.endpoints[0], folder / "n1")
+        assert "has replaced" in await greeted(cluster.endpoints[0], folder / "n1")
     with pytest.raises(Refused, match="has run since"):
         verify_recovered(plan, directory, make_machine=Ledger, sessions=SessionOptions())
     held = open_directory(left[0])

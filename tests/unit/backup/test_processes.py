@@ -65,9 +65,9 @@ async def is_refused(
         await client.submit(b"met")
         task_status.started()
         await is_restored.wait()
-        with pytest.raises(ClusterReplaced, match="has taken the place of"):
+        with pytest.raises(ClusterReplaced, match="has replaced"):
             await client.submit(b"late")
-        with pytest.raises(ClusterReplaced, match="connect anew"):
+        with pytest.raises(ClusterReplaced, match="create a new client"):
             await client.query(b"total")
 
 

@@ -32,7 +32,7 @@ from .test_failures import Broken, broken, within
 from .transport.test_transport import is_dropped, is_serving, say_hello
 
 QUIET: dict[str, tuple[str, ...]] = {
-    "driver": ("turn", "_step", "_obey", "send_chunk"),
+    "driver": ("turn", "_step", "_execute", "_send_chunk"),
     "applying": ("apply",),
     "sending": ("send", "release"),
     "transport": ("send",),

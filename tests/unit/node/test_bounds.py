@@ -201,7 +201,7 @@ def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
     assert 4 <= made <= 9
     cluster.settle()
     assert [answer.first_id for answer in leader.heard(QueryAnswers)] == list(range(40))
-    assert leader.driver.dispatcher._kept.bytes == 0
+    assert leader.driver.dispatcher._quota.bytes == 0
 
 
 def test_reads_under_way_are_counted_in_bytes() -> None:
@@ -215,7 +215,7 @@ def test_reads_under_way_are_counted_in_bytes() -> None:
     leader.turn()
     assert leader.driver.dispatcher.held_up_s(1, 0.0)
     cluster.until(lambda: not leader.is_leading)
-    assert leader.driver.dispatcher._kept.bytes == 0
+    assert leader.driver.dispatcher._quota.bytes == 0
     assert not leader.driver.dispatcher.held_up_s(1, 0.0)
 
 

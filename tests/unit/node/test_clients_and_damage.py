@@ -247,7 +247,7 @@ def test_reads_of_a_client_that_has_gone_are_forgotten() -> None:
     clients.open(link)
     first, second = (clients.reads.begin(caller(link), Query(number, False, [b"r"]), 1.0) for number in (1, 2))
     clients.close(link)
-    assert clients.reads.under_way == clients.reads._kept.bytes == 0
+    assert clients.reads.under_way == clients.reads._quota.bytes == 0
     clients.reads.on_confirmed([ReadReady(Slot(0), (first,))], 1.5)
     assert clients.reads.answer(lambda _: (b"", False), lambda: False) is False
     clients.reads.refuse(second, Refusal.NOT_LEADER)

@@ -458,7 +458,11 @@ MUTANTS = (
         "a node votes while its memory is in doubt",
         40,
         (
-            Change("node/driver/peer_handler.py", "if not self.doubts:\n            for", "if True:\n            for"),
+            Change(
+                "node/driver/peer_handler.py",
+                "if not self.suspected_rollbacks:\n            for",
+                "if True:\n            for",
+            ),
             Change(STANDING, " or self._is_doubted or ", " or "),
         ),
     ),
@@ -626,7 +630,7 @@ MUTANTS = (
     Mutant(
         "what was answered only in a state that came from a peer is never answered",
         0,
-        (Change(DRIVER, "        self.clients.ask_to_repeat()\n", ""),),
+        (Change(DRIVER, "        self.clients.request_resend()\n", ""),),
     ),
     Mutant(
         "replies are let go before they are acknowledged",
@@ -1023,8 +1027,8 @@ MUTANTS = (
         (
             Change(
                 STATE_JOBS,
-                "self._owner.on_chunk_stored(chunk.snapshot, received_bytes)",
-                "self._owner.on_chunk_stored(chunk.snapshot, received_bytes + 1)",
+                "self._replica.on_chunk_stored(chunk.snapshot, received_bytes)",
+                "self._replica.on_chunk_stored(chunk.snapshot, received_bytes + 1)",
             ),
         ),
     ),
@@ -1034,8 +1038,8 @@ MUTANTS = (
         (
             Change(
                 STATE_JOBS,
-                "position = asked.position if snapshot.name == asked.snapshot else 0",
-                "position = asked.position",
+                "position = request.position if snapshot.name == request.snapshot else 0",
+                "position = request.position",
             ),
         ),
     ),
@@ -1126,7 +1130,7 @@ MUTANTS = (
             Change(
                 CLIENTS,
                 "            if outbox.messages and not link.is_closed:\n"
-                "                self._talking[link] = outbox\n",
+                "                self._with_backlog[link] = outbox\n",
                 "",
             ),
         ),
@@ -1156,7 +1160,7 @@ MUTANTS = (
     Mutant(
         "what a turn took from a client counts as waiting for ever",
         0,
-        (Change(CLIENT_INBOX, "            self._kept.add(tenant, -weight)\n", "            pass\n"),),
+        (Change(CLIENT_INBOX, "            self._quota.add(tenant, -weight)\n", "            pass\n"),),
     ),
     Mutant(
         "a follower of the log is told what is not applied",
@@ -1164,15 +1168,15 @@ MUTANTS = (
         (
             Change(
                 FOLLOWERS,
-                "Slot(min(self._position.applied_through, following.next_slot + following.credit - 1))",
-                "Slot(following.next_slot + following.credit - 1)",
+                "Slot(min(self._position.applied_through, subscription.next_slot + subscription.credit - 1))",
+                "Slot(subscription.next_slot + subscription.credit - 1)",
             ),
         ),
     ),
     Mutant(
         "a follower of the log is told more than it asked for",
         0,
-        (Change(FOLLOWERS, "        following.credit -= len(records)\n", ""),),
+        (Change(FOLLOWERS, "        subscription.credit -= len(records)\n", ""),),
     ),
     Mutant(
         "a follower of the log is not told what did not fit into a piece",
@@ -1180,8 +1184,8 @@ MUTANTS = (
         (
             Change(
                 FOLLOWERS,
-                "        following.next_slot = Slot(records[-1].slot + 1)\n",
-                "        following.next_slot = Slot(last + 1)\n",
+                "        subscription.next_slot = Slot(records[-1].slot + 1)\n",
+                "        subscription.next_slot = Slot(last + 1)\n",
             ),
         ),
     ),
@@ -1226,15 +1230,15 @@ MUTANTS = (
             ),
             Change(
                 STATE_JOBS,
-                "        self._flush_at_s = now_s + self._flush_after_s\n        self._owner.applier.end_flush()",
-                "        self._flush_at_s = math.inf\n        self._owner.applier.end_flush()",
+                "        self._flush_at_s = now_s + self._flush_after_s\n        self._position.applier.end_flush()",
+                "        self._flush_at_s = math.inf\n        self._position.applier.end_flush()",
             ),
         ),
     ),
     Mutant(
         "a follower of the log is told what lies below a floor that is missing",
         0,
-        (Change(DRIVER, "(is_whole and self.clients.followers.feed(", "(self.clients.followers.feed("),),
+        (Change(DRIVER, "(is_whole and self.clients.subscriptions.feed(", "(self.clients.subscriptions.feed("),),
     ),
     Mutant(
         "a damaged slot is read for a follower again and again",
@@ -1244,7 +1248,7 @@ MUTANTS = (
     Mutant(
         "a follower waits for a slot that no log has any more",
         0,
-        (Change(DRIVER, "return slot if is_lost else", "return"),),
+        (Change("node/clients/position.py", "return slot if is_lost else", "return"),),
     ),
     Mutant(
         "a state is fetched again and again for a damaged slot that is applied",
@@ -1455,7 +1459,7 @@ MUTANTS = (
     Mutant(
         "what has gathered asks for no turn",
         0,
-        (Change(APPLYING, "            self.deadline_s = self._gathering.deadline_s\n", ""),),
+        (Change(APPLYING, "            self.deadline_s = self._delay.deadline_s\n", ""),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
     ),
     Mutant(

@@ -121,7 +121,7 @@ MUTANTS = (
     _planted(
         PLACES,
         "one who has as many as anybody gives a place up",
-        "above=self._clients.count(whose) + 1)",
+        "above=self._clients.count(owner) + 1)",
         "above=0)",
     ),
     _planted(
@@ -141,14 +141,14 @@ MUTANTS = (
         "if isinstance(submission, SessionSettings):",
         "if isinstance(submission, SessionSettings) and submission.key != session_key(message.secret, name):",
     ),
-    _planted(TURNS, "who comes waits behind everybody", "move_to_end(whose, last=False)", "move_to_end(whose)"),
-    _planted(TURNS, "nobody owes anything", "                line.credit -= cost\n", ""),
+    _planted(TURNS, "who comes waits behind everybody", "move_to_end(tenant, last=False)", "move_to_end(tenant)"),
+    _planted(TURNS, "nobody owes anything", "                queue.credit -= cost\n", ""),
     _planted(SHARES, "one may keep all there is", "held > self._bytes_max - self.bytes", "held > self._bytes_max"),
     _planted(
         SHARES, "a tenant's rate is everybody's", "self._full_at_s.pop(tenant, now_s)", 'self._full_at_s.pop("", now_s)'
     ),
     _planted(
-        INTAKE, "the core is given all there is at once", "self._left -= cost\n                self._give", "self._give"
+        INTAKE, "the core is given all there is at once", "self._left -= cost\n                self._submit", "self._submit"
     ),
     _planted(PLACES, "a client that left keeps its place", "        self._clients.discard(link)\n", ""),
     _planted(

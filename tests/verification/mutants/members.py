@@ -147,7 +147,7 @@ MUTANTS = (
         (
             Change(
                 "node/driver/peer_handler.py",
-                "        self.reach.follow(self._replica.membership)\n        self._tell()\n",
+                "        self.address_book.follow(self._replica.membership)\n        self._update_links()\n",
                 "",
             ),
         ),
@@ -257,7 +257,7 @@ MUTANTS = (
             Change(
                 "node/driver/client_dispatch.py",
                 "self._status_asked.append((link, message))",
-                "clients.attempt(link, self._say_report, link, message, {})",
+                "clients.attempt(link, self._send_report, link, message, {})",
             ),
         ),
         tests=("tests/unit/node/driver/test_driver.py",),

@@ -293,7 +293,7 @@ def test_an_own_name_that_means_this_machine_alone_is_told(
     """As Debian has it in /etc/hosts: the node would listen, and nobody reach it."""
     named(replog, file, "there.test:7101", own="debian.test")
     (warning,) = warnings(replog, file)
-    assert warning.startswith("debian.test stands for 127.0.1.1 on this machine")
+    assert warning.startswith("debian.test resolves to 127.0.1.1 on this machine")
     file.write_text('bind = "0.0.0.0:7101"\n' + file.read_text())
     assert warnings(replog, file) == []
 

@@ -84,7 +84,7 @@ def test_who_comes_and_owes_nothing_is_next() -> None:
     assert [turns.take() for _ in range(30)].index("again") > 10
     while turns.count:
         turns.take()
-    assert not turns._lines
+    assert not turns._queues
 
 
 def test_who_brings_little_beside_much_is_seen() -> None:
@@ -192,7 +192,7 @@ def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
     cluster.settle()
     assert len(flood.slots) > 10
     assert other.slots[0] <= before + 4
-    assert leader.driver.dispatcher._kept.bytes == 0
+    assert leader.driver.dispatcher._quota.bytes == 0
     assert leader.driver.applier.commands_applied == 10_001
 
 
@@ -270,7 +270,7 @@ def test_whatever_waits_takes_room(message: ClientMessage) -> None:
     held = [serving.held_up_s(link.number, cluster.clock.now_s) > 0 for link in (one, same, other)]
     assert held == [True, True, False]
     cluster.settle()
-    assert serving._kept.bytes == 0
+    assert serving._quota.bytes == 0
     assert not serving.held_up_s(one.number, cluster.clock.now_s)
 
 

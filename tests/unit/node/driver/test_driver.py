@@ -510,7 +510,7 @@ def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_
     cluster.settle()
     genesis = leader.driver.applier.genesis
     leader.store.put_record(GENESIS_KEY, None)
-    leader.driver.apply_queue.begin_anew()
+    leader.driver.apply_queue.on_snapshot_installed()
     assert leader.driver.applier.genesis == genesis != b""
 
 

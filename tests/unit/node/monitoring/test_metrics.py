@@ -207,7 +207,7 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
 
 async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that gets slow does not hide behind what it did before, nor is it called slow for ever."""
-    monkeypatch.setattr(sampler, "PULSE_S", 0.02)
+    monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)
     monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         member, write = cluster[1], cluster[1].log.write

@@ -209,6 +209,6 @@ async def test_a_node_answers_others_what_it_heard_whoever_may_read(tmp_path: Pa
             await member.start()
         await cluster.leader()
         answer = await cluster[1].node.rollback_check._ask(cluster[2].address)
-        assert cluster[1].node.rollback_check._heard_by(N2, answer) is not None
+        assert cluster[1].node.rollback_check._watermark_from(N2, answer) is not None
         whole = await ask(cluster[2].address, StatusRequest(1), Status, timeout_s=DEADLINE_S)
         assert whole.problem.startswith("anonymous lacks the role read")

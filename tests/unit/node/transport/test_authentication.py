@@ -335,7 +335,7 @@ async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_pat
         link = Link(await socket_to(cluster[1]), ANYTHING)
         with trio.fail_after(DEADLINE_S):
             await link.secure(stolen, is_server=False)
-            await eventually(lambda: cluster[1].node.transport.limiter._guests)
+            await eventually(lambda: cluster[1].node.transport.limiter._pending)
             authority = Authority(folder)
             authority.begin_replacement()
             for number in (1, 2, 3):

@@ -453,7 +453,7 @@ async def test_a_stranger_says_nothing_about_a_link_that_is_there(tmp_path: Path
         assert welcome.refusal
         link.close()
         assert cluster[1].node.status().links["n2"] == ""
-        assert cluster[1].node.transport._notes.problems[NodeId(2)] == "the link was lost"
+        assert cluster[1].node.transport._link_log.problems[NodeId(2)] == "the link was lost"
 
 
 async def test_who_says_that_a_node_has_forgotten_something_is_asked_at_home(tmp_path: Path) -> None:

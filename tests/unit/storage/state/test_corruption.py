@@ -14,12 +14,10 @@ from typing import Any
 import pytest
 import structlog
 
-from replog.apply.applier import Applier
 from replog.config import NodeOptions
 from replog.errors import Damaged, StorageError
 from replog.node.state_jobs.scheduler import StateJobs
-from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.messages import SnapshotChunk
+from replog.paxos.ballot import Slot
 from replog.storage.lmdb.read_only import pinned
 from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
@@ -212,30 +210,24 @@ def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Pat
     assert "remove" in str(error)
 
 
-class Bystander:
-    """A node that has nothing to do with the scrub."""
-
-    applier: Applier
-    replica: Any = None
-
-    def send_chunk(self, target: NodeId, chunk: SnapshotChunk) -> None: ...
-
-    def on_flush_begun(self) -> None: ...
-
-    def shorten_log(self) -> None: ...
-
-    def on_chunk_stored(self, snapshot: bytes, position: int) -> None: ...
-
-    def on_install_skipped(self) -> None: ...
-
-    def on_swapped(self, applied_through: Slot) -> None: ...
-
-
 def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: Path) -> None:
     """A state that nobody has asked for yet is damaged all the same, and its node must not go on from it."""
     flip_row(path, 2 * SCRUB_ROWS)
+    unused: Any = None  # a scrub needs no other part of the node
     jobs = StateJobs(
-        store, NodeOptions(scrub_interval_s=1.0, flush_interval_s=600.0), Bystander(), 0.0, structlog.get_logger()
+        store,
+        NodeOptions(scrub_interval_s=1.0, flush_interval_s=600.0),
+        unused,
+        unused,
+        structlog.get_logger(),
+        0.0,
+        turn_now_s=unused,
+        turn_time_ms=unused,
+        send_to_peer=unused,
+        send_to_client=unused,
+        on_flush_begun=unused,
+        compact_log=unused,
+        on_swapped=unused,
     )
 
     def scrub_all() -> None:

@@ -148,7 +148,10 @@ MUTANTS = (
         SHARES, "a tenant's rate is everybody's", "self._full_at_s.pop(tenant, now_s)", 'self._full_at_s.pop("", now_s)'
     ),
     _planted(
-        INTAKE, "the core is given all there is at once", "self._left -= cost\n                self._submit", "self._submit"
+        INTAKE,
+        "the core is given all there is at once",
+        "self._left -= cost\n                self._submit",
+        "self._submit",
     ),
     _planted(PLACES, "a client that left keeps its place", "        self._clients.discard(link)\n", ""),
     _planted(

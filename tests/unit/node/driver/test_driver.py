@@ -523,7 +523,7 @@ def test_what_was_counted_outlives_the_state() -> None:
     applying = leader.driver.apply_queue
     before = applying.counts()
     assert before["commands_applied"] == leader.driver.applier.commands_applied == 2
-    applying.begin_anew()
+    applying.on_snapshot_installed()
     assert leader.driver.apply_queue.applier.commands_applied == 0
     assert applying.counts() == before
 

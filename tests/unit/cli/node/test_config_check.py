@@ -100,8 +100,9 @@ def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> No
     """A script that starts the node after this check is told not to, in the words of `serve`."""
     write(file)
     assert problems(replog, file) == [
-        f"{file.parent / 'data'} is not formatted; run `replog init {file.parent / 'data'}` once, then start the node. "
-        "If it has run before, never do that: is its disk mounted?"
+        f"{file.parent / 'data'} is not formatted. If this node has run before, check that its disk is mounted and "
+        f"do not run `replog init`. If it is a new node, run `replog init {file.parent / 'data'} --node NODE "
+        "--cluster NAME --member NODE=HOST:PORT ...` once, then start the node."
     ]
     (file.parent / "data" / "photos").mkdir(parents=True)
     assert "is not a data directory of replog" in problems(replog, file)[0]

@@ -25,25 +25,25 @@ _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
 class State(enum.Enum):
     """The state of a client's connection."""
 
-    IDLE = "nobody waits for anything, and there is no link"
-    DIALING = "a node is dialled and greeted"
-    SERVED = "the node at the other end takes what is sent, as far as is known"
-    LEADERLESS = "the node at the other end knows no leader, and will say when it does"
-    RESTING = "a link was lost or not made; a pause before the next"
-    CLOSED = "the client has been left"
+    IDLE = "no call is waiting, and there is no connection"
+    DIALING = "connecting to a node, or in the handshake"
+    SERVED = "connected to a node that is believed to accept requests"
+    LEADERLESS = "connected to a node that knows no leader and will report one"
+    RESTING = "backing off after a failed or lost connection"
+    CLOSED = "the client is closed"
 
 
 class Event(enum.Enum):
     """An event that changes the state of a client's connection."""
 
-    WANTED = "somebody waits for something"
-    GREETED = "the node let the client in"
+    WANTED = "a call needs a connection"
+    GREETED = "the handshake succeeded"
     UNREACHED = "the node could not be reached, or refused"
-    SENT_AWAY = "the node says that it does not lead"
-    LEADS = "the node says that it leads"
-    LOST = "the link has ended, whoever ended it"
-    RESTED = "the pause is over"
-    LEFT = "the program leaves the client"
+    SENT_AWAY = "the node reports that it is not the leader"
+    LEADS = "the node reports that it is the leader"
+    LOST = "either side closed the connection"
+    RESTED = "the backoff has ended"
+    LEFT = "the program closes the client"
 
 
 TRANSITIONS: dict[State, dict[Event, State]] = {

@@ -103,11 +103,11 @@ def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixtu
 @pytest.mark.parametrize(
     ("number", "step"),
     [
-        (errno.EEXIST, "name another one"),
+        (errno.EEXIST, "use another path"),
         (errno.ENOTDIR, "give a directory"),
         (errno.EISDIR, "give a file"),
         (errno.EROFS, "mount that file system for writing"),
-        (errno.ENOSPC, "make room"),
+        (errno.ENOSPC, "free some space"),
     ],
 )
 def test_what_the_system_refuses_has_a_next_step(capsys: pytest.CaptureFixture[str], number: int, step: str) -> None:

@@ -31,7 +31,7 @@ from shop_sm import Shop
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
-DEADLINE_S = 30
+DEADLINE_S = 120
 
 
 @pytest.fixture

@@ -438,7 +438,7 @@ async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
         for member in cluster.members:
             member.log.is_full = True
         await eventually(lambda: all(member.node.status().is_storage_full for member in cluster.members))
-        with pytest.raises((StorageFull, OutcomeUnknown), match=r"make room|may be applied"):
+        with pytest.raises((StorageFull, OutcomeUnknown), match=r"free some space|may be applied"):
             await _submit_until_refused(client)
         async with cluster.client() as other:
             with pytest.raises(StorageFull, match="make room"):

@@ -151,9 +151,9 @@ async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for bring_in in (rejoin_directory, join_directory):
-            with pytest.raises(Refused, match=r"must not come in here: .* did not begin with the same command"):
+            with pytest.raises(Refused, match=r"cannot join this cluster: .* did not begin with the same command"):
                 await bring_in(client, directory, "127.0.0.1:1")
-            with pytest.raises(Refused, match="must not come in here: n3 was founded with n1, n3, and n1 alone"):
+            with pytest.raises(Refused, match="cannot join this cluster: n3 was founded with n1, n3, and n1 alone"):
                 await bring_in(client, founded_otherwise, "127.0.0.1:1")
         assert (await client.members()).version == 1
     assert not (directory / REJOIN_FILE).exists()
@@ -168,5 +168,5 @@ async def test_no_directory_of_another_cluster_passes_for_a_members_own(tmp_path
         async with cluster.client(1, 2) as client:
             await client.submit(b"a")
         command = partial(rejoin, directory, endpoints=(cluster[1].address, cluster[2].address), timeout=DEADLINE_S)
-        with pytest.raises(Refused, match="must not come in here"):
+        with pytest.raises(Refused, match="cannot join this cluster"):
             await trio.to_thread.run_sync(command)

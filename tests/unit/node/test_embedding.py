@@ -280,7 +280,7 @@ async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: lis
     for number, config in enumerate(configs, 1):
         format_directory(config.data_dir, node=NodeId(number), cluster=CLUSTER, membership=membership)
     async with replog.open_replica(configs[0], Ledger()):
-        with trio.fail_after(DEADLINE_S), pytest.raises(MemberRemoved, match="since version 2"):
+        with trio.fail_after(DEADLINE_S), pytest.raises(MemberRemoved, match="in membership version 2"):
             await replog.run_replica(configs[1], Ledger())
 
 

@@ -95,7 +95,7 @@ def test_a_replica_in_an_asyncio_program(run: Any, config: replog.ReplicaConfig)
     [
         ({"members": ["127.0.0.1:7101"]}, "members must map nodes to addresses"),
         ({"members": {"m1": "127.0.0.1:7101"}}, "members: 'm1' is no node; write n1, n2"),
-        ({"members": {b"n1": "127.0.0.1:7101"}}, "members: b'n1' is no node"),
+        ({"members": {b"n1": "127.0.0.1:7101"}}, "members: b'n1' is not a node name"),
         ({"members": {"n1": 7101}}, "members: the address of 'n1' must be a .host:port. string, not 7101"),
         ({"members": {"n1": ("127.0.0.1", 7101)}}, "must be a .host:port. string"),
         ({"members": {"n1": "127.0.0.1:7101", 1: "127.0.0.1:7102"}}, "members: n1 is named twice"),
@@ -104,7 +104,7 @@ def test_a_replica_in_an_asyncio_program(run: Any, config: replog.ReplicaConfig)
         ({"data_dir": b"data"}, "data_dir must be a str or a pathlib.Path"),
         ({"data_dir": ""}, "data_dir must be a str or a pathlib.Path"),
         ({"bind": 7101}, "bind must be a str, not 7101"),
-        ({"state_machine": Ledger}, "state_machine is text"),
+        ({"state_machine": Ledger}, "state_machine must be a str"),
         ({"paxos": {"window_slots": 3}}, r"paxos must be a PaxosOptions, not a dict"),
         ({"node": None}, "node must be a NodeOptions"),
     ],
@@ -187,7 +187,7 @@ asyncio.run(main())
 """)
     done = subprocess.run([sys.executable, "endless.py"], cwd=tmp_path, capture_output=True, text=True, timeout=30.0)
     assert done.returncode == 1
-    assert done.stderr.count("n1 said last") == 1
+    assert done.stderr.count("last log lines of n1") == 1
     assert """put that under `if __name__ == "__main__":`""" in done.stderr
 
 
@@ -200,7 +200,7 @@ def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
             await cluster.stop("n1")
             await cluster.start("n1")
         for asked in (cluster.leader, cluster.wait_until_serving, partial(cluster.start, "n1")):
-            with pytest.raises(Unavailable, match="this cluster has ended"):  # and nobody would end another node
+            with pytest.raises(Unavailable, match="this cluster was stopped"):  # and nobody would end another node
                 await asked()
 
     asyncio.run(program())
@@ -211,10 +211,10 @@ async def test_a_node_that_a_local_cluster_has_not(tmp_path: Path, name: Any) ->
     """Each method says who there is."""
     cluster = replog.LocalCluster(tmp_path, {replog.NodeId(1): "127.0.0.1:9"}, "shop_sm:Shop", {})
     for method in (cluster.endpoint, cluster.data_dir, cluster.log_path, cluster.exit_code, cluster.kill):
-        with pytest.raises(ValueError, match="there is no such node; there are n1"):
+        with pytest.raises(ValueError, match="there is no such node; the nodes are n1"):
             method(name)
     for begin in (cluster.stop, cluster.start, cluster.wait_ended):
-        with pytest.raises(ValueError, match="there is no such node; there are n1"):
+        with pytest.raises(ValueError, match="there is no such node; the nodes are n1"):
             await begin(name)
 
 

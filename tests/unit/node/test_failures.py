@@ -273,7 +273,7 @@ async def test_a_state_machine_that_differs_is_caught(tmp_path: Path) -> None:
         await client.submit(b"odd", timeout=DEADLINE_S)
         error = await cluster[2].ended()
         (told,) = [str(inner) for inner in within(error) if isinstance(inner, StateDiverged)]
-        for cause in ("slot", "not deterministic", "Python", "[sessions]", "damaged"):
+        for cause in ("slot", "not deterministic", "Python", "[sessions]", "corrupt"):
             assert cause in told
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
         assert len(cluster.running) == 2

@@ -78,13 +78,13 @@ def test_who_has_the_most_places_gives_one_up() -> None:
     """Whoever comes from elsewhere, or under another name, gets in; and nobody takes a place from his equal."""
     places = ConnectionLimiter(ConnectionLimits(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
     greedy = [come(places, "10.0.0.1")[0] for _ in range(4)]
-    assert "taken" in come(places, "10.0.0.1")[1]
+    assert "are in use" in come(places, "10.0.0.1")[1]
     other, refusal = come(places, "10.0.0.2")
     named, its_refusal = come(places, "10.0.0.1", "shop")
     assert (refusal, its_refusal) == ("", "")
     assert [link.is_closed for link in greedy] == [False, False, True, True]
     assert come(places, "10.0.0.3")[1] == ""
-    assert "taken" in come(places, "10.0.0.4")[1]
+    assert "are in use" in come(places, "10.0.0.4")[1]
     assert [link.is_closed for link in (*greedy, other, named)] == [False, True, True, True, False, False]
 
 

@@ -1,4 +1,1 @@
-"""How fast is it here, and did a change make it slower: ``python -m bench``, through public names only.
-
-Never: assert.
-"""
+"""Benchmarks for replog, run with ``python -m bench``. They report figures and enforce no performance thresholds."""

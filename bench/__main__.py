@@ -1,4 +1,4 @@
-"""``python -m bench``: every measurement is one of its commands."""
+"""Entry point of ``python -m bench``. Each benchmark is a subcommand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which measurements there are. Each command's module is imported only when its word is said."""
+"""The command tree of ``python -m bench``. A subcommand's module is imported only when the command line names it."""
 
 from __future__ import annotations
 
@@ -14,40 +14,41 @@ from .partial_results import end_as_interrupted
 
 _LOAD = cyclopts.Group("Under load", sort_key=1)
 _FAULTS = cyclopts.Group("Faults and growth", sort_key=2)
-_INSIDE = cyclopts.Group("Inside", sort_key=3)
-_REPORT = cyclopts.Group("Beside others, and in pictures", sort_key=4)
+_MICRO = cyclopts.Group("Microbenchmarks", sort_key=3)
+_REPORT = cyclopts.Group("Comparisons and charts", sort_key=4)
 _ABOUT = cyclopts.Group("About", sort_key=5)
 
 COMMANDS = (
-    (_LOAD, "throughput", "throughput:throughput", "Commands a second, with a fixed number of them under way."),
-    (_LOAD, "latency", "latency:latency", "How long a command takes when they arrive at a given rate."),
-    (_LOAD, "reads", "reads:reads", "Reads a second: linearizable, stale, and mixed with puts."),
-    (_LOAD, "fairness", "fairness:fairness", "What a client is left with while another one floods the leader."),
-    (_LOAD, "handshakes", "handshakes:handshakes", "What a TLS handshake costs a node, and what stays of it."),
-    (_FAULTS, "steady", "steady:steady", "An hour of load, a kill each minute: lost, doubled, grown?"),
-    (_FAULTS, "failover", "failover:failover", "The gap when the leader is killed, hangs, or is cut off."),
-    (_FAULTS, "recovery", "recovery:recovery", "How soon a replica that was away is back."),
-    (_FAULTS, "members", "members:members", "The pause when members change; a dead node replaced under load."),
-    (_FAULTS, "backup", "backup:backup", "What a backup costs under load; how soon it is restored."),
-    (_FAULTS, "scale", "scale:scale", "The cost of a command as log, sessions, state and cluster grow."),
-    (_INSIDE, "cost", "cost:cost", "What a slot, a client's frame and a command cost, each for itself."),
-    (_INSIDE, "storage", "storage:storage", "The log's commits beside plain LMDB; flushes; hand-overs."),
-    (_INSIDE, "codec", "codec:codec", "Encoding, decoding and applying a command, step by step."),
-    (_REPORT, "compare", "compare:compare", "The same puts on replog and on what people would take instead."),
-    (_REPORT, "against", "against:against", "This version beside another checkout of it, in short turns."),
-    (_REPORT, "plot", "plot:plot", "The newest results as pictures."),
-    (_REPORT, "all", "run_all:everything", "The measurements one after the other, then the pictures."),
+    (_LOAD, "throughput", "throughput:throughput", "Measure commands per second at a fixed concurrency."),
+    (_LOAD, "latency", "latency:latency", "Measure command latency at fixed arrival rates."),
+    (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
+    (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
+    (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
+    (_FAULTS, "steady", "steady:steady", "Run a one-hour soak test that kills a node every minute."),
+    (_FAULTS, "failover", "failover:failover", "Measure the outage when the leader fails."),
+    (_FAULTS, "recovery", "recovery:recovery", "Measure how long a restarted replica takes to catch up."),
+    (_FAULTS, "members", "members:members", "Measure membership changes and node replacement."),
+    (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
+    (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
+    (_MICRO, "cost", "cost:cost", "Estimate the CPU cost per slot, client frame and command."),
+    (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),
+    (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
+    (_REPORT, "compare", "compare:compare", "Compare replog with etcd, ZooKeeper and other systems."),
+    (_REPORT, "against", "against:against", "Compare this version with another checkout of replog."),
+    (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
+    (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),
 )  # fmt: skip
-"""Group, word, module and function, and the one line of the list."""
+"""For each subcommand: its help group, its name, its ``module:function`` and its one-line summary."""
 
 
 def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
-    """The whole command tree; of its modules only those that ``tokens`` name are imported."""
+    """Build the command tree, importing only the subcommand modules that ``tokens`` names."""
     app = new_app(
         "python -m bench",
-        "How fast is it on this machine, and did a change make it slower.\n\n"
-        "Every command prints a table and writes a result file with the machine, versions and settings. "
-        "docs/BENCHMARKS.md says how to read them; measure on a machine that does nothing else.",
+        "Measure replog's performance on this machine, and check a change for regressions.\n\n"
+        "Each benchmark prints a table and writes a result file that records the machine, versions and settings. "
+        "docs/BENCHMARKS.md explains the results. Run benchmarks on an otherwise idle machine.\n\n"
+        "Example: `python -m bench throughput --clients 64 --rounds 3`",
     )
     app["--help"].group = _ABOUT
     for group, name, target, summary in COMMANDS:
@@ -56,7 +57,7 @@ def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
 
 
 def command(tokens: Sequence[str]) -> int:
-    """``python -m bench``, with the interpreter that its words ask for; returns its exit code."""
+    """Run ``python -m bench``, under the interpreter given by ``--python`` if any, and return the exit code."""
 
     def measure(words: Sequence[str]) -> object:
         go_on_with_chosen(words)
@@ -65,7 +66,7 @@ def command(tokens: Sequence[str]) -> int:
             return build_app(words)(words)
         except ModuleNotFoundError as error:
             raise BenchError(
-                f"{error.name} is not installed here: `make env` makes an environment with all that measurements need."
+                f"{error.name} is not installed. Run `make env` to create an environment with the benchmark's packages."
             ) from error
 
     return run(measure, tokens)

@@ -42,7 +42,7 @@ class Checkout(System):
         self.name = name
         self.root = root.resolve()
         if not (self.root / "replog" / "__init__.py").is_file():
-            raise BenchError(f"{root} is no checkout of this project: there is no replog in it.")
+            raise BenchError(f"{root} is not a checkout of this project: it has no replog package.")
 
     def missing(self) -> str | None:
         return None

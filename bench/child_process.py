@@ -1,4 +1,4 @@
-"""Child processes of the benchmark: none outlives it, and each one's CPU time can be read."""
+"""Start child processes that cannot outlive the benchmark, and read their CPU time."""
 
 from __future__ import annotations
 
@@ -22,14 +22,13 @@ _LINE_BYTES_MAX = 64 * 2**20
 
 
 class Child:
-    """One process, which the kernel ends with this one.
+    """A child process that the kernel kills when the benchmark process exits.
 
-    Parameters
-    ----------
-    command: program and arguments.
-    log_path: where its stderr goes, and its stdout unless ``has_pipes``.
-    has_pipes: keep stdin and stdout for a conversation in lines.
-    environment: added to this process's environment.
+    Args:
+        command: The program and its arguments.
+        log_path: The file that receives stderr, and also stdout unless ``has_pipes`` is set.
+        has_pipes: Connect stdin and stdout to pipes, to exchange lines with the child.
+        environment: Variables to add to the inherited environment.
     """
 
     def __init__(
@@ -61,22 +60,22 @@ class Child:
         return self._process.poll() is None
 
     def check_running(self) -> None:
-        """Raise ``ChildFailed`` if it has ended."""
+        """Raise ``ChildFailed`` if the child process has exited."""
         if not self.is_running:
-            raise ChildFailed(self._epitaph())
+            raise ChildFailed(self._exit_message())
 
-    def _epitaph(self) -> str:
+    def _exit_message(self) -> str:
         tail = self._log_path.read_text(errors="replace").strip().splitlines()[-8:]
-        return f"{self._name} ended with exit code {self._process.returncode}. Its last words:\n" + "\n".join(tail)
+        return f"{self._name} ended with exit code {self._process.returncode}. Its last output:\n" + "\n".join(tail)
 
     def say(self, line: str) -> None:
-        """Write one line to its stdin."""
+        """Write one line to the child's stdin."""
         assert self._process.stdin is not None
         self._process.stdin.write(line.encode() + b"\n")
         self._process.stdin.flush()
 
     async def lines(self) -> AsyncIterator[bytes]:
-        """Lines of its stdout, until it closes it."""
+        """Yield the lines of the child's stdout until end of file."""
         assert self._process.stdout is not None
         stream = trio.lowlevel.FdStream(os.dup(self._process.stdout.fileno()))
         pending = bytearray()
@@ -110,7 +109,7 @@ class Child:
         raise ChildFailed(f"{self._name} did not answer within {timeout_s:.0f} s")
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end; harmless if it has ended."""
+        """Kill the child with SIGKILL and wait for it to exit. This is safe to call after the child has exited."""
         if self.is_running:
             self._process.kill()
         self._process.wait()
@@ -128,7 +127,7 @@ def started(
     has_pipes: bool = False,
     environment: Mapping[str, str] | None = None,
 ) -> Iterator[Child]:
-    """A child that is gone when the block ends."""
+    """Start a child process, and kill it when the ``with`` block exits."""
     child = Child(command, log_path=log_path, has_pipes=has_pipes, environment=environment)
     try:
         yield child
@@ -137,7 +136,7 @@ def started(
 
 
 def cpu_s(pid: int) -> float:
-    """User and system time a process and its reaped children used so far; 0 if it is gone."""
+    """Return the user and system CPU seconds of a process and its reaped children, or 0 if it no longer exists."""
     try:
         times = psutil.Process(pid).cpu_times()
     except psutil.NoSuchProcess:
@@ -157,5 +156,5 @@ def precise_cpu_s(pid: int) -> float:
 
 
 def python_command(module: str, *words: str) -> list[str]:
-    """The command that runs a module of this project with this interpreter."""
+    """Return the command line that runs ``module`` with the current Python interpreter."""
     return [sys.executable, "-m", module, *words]

@@ -1,8 +1,8 @@
-"""Several clusters side by side, of which only the one under load runs.
+"""Keep several clusters started, and suspend all but the one being measured.
 
-Idle clusters are not quiet: etcd's and ZooKeeper's heartbeats take 2 to 4 % of a core here, and PySyncObj's polling
-most of one. So whoever is not measured is stopped by SIGSTOP and woken for its window; a Java server keeps its
-compiled code that way, which a restart for each window would take from it.
+Idle clusters use CPU: etcd's and ZooKeeper's heartbeats take 2 to 4 % of a core, and PySyncObj's polling takes most of
+one. A cluster is therefore suspended with SIGSTOP and resumed for its measurement window. Unlike a restart, this
+preserves a Java server's JIT-compiled code.
 """
 
 from __future__ import annotations
@@ -16,22 +16,21 @@ import trio
 
 from .systems import LOOPBACK, Cluster, Host, System
 
-_ASK_AGAIN_S = 0.1
+_POLL_INTERVAL_S = 0.1
 
 Prepare = Callable[[Cluster], Awaitable[None]]
 
 
 async def nothing(_cluster: Cluster) -> None:
-    """Most clusters are measured as they start."""
+    """Leave the cluster as it started. This is the default preparation step."""
 
 
 @attrs.frozen(eq=False)
 class Setup:
-    """One cluster that is to be measured.
+    """The specification of one cluster to measure.
 
-    Parameters
-    ----------
-    prepare: done to it once, after it started: fill it, say.
+    Attributes:
+        prepare: Called once after the cluster has started, for example to fill it with data.
     """
 
     system: System
@@ -44,7 +43,7 @@ class Setup:
 
 
 class Stage:
-    """Opened by ``open_stage``; ``on`` lends one cluster, awake and with a leader that stays."""
+    """A pool of suspended clusters. ``open_stage`` creates the pool, and ``on`` resumes one cluster for measuring."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -52,14 +51,14 @@ class Stage:
         self._starts = 0
 
     async def start(self, setup: Setup, stack: AsyncExitStack) -> None:
-        """Start a cluster that stays as long as the stage, and put it to sleep."""
+        """Start and prepare a cluster, then suspend it. ``stack`` shuts the cluster down."""
         if setup.system.needs_fresh_cluster:
             return
         cluster = await stack.enter_async_context(setup.system.running(self._fresh_folder(setup), setup.hosts))
         self._clusters[setup] = cluster
-        stack.callback(_wake, cluster)
+        stack.callback(_resume, cluster)
         await setup.prepare(cluster)
-        _sleep(cluster)
+        _suspend(cluster)
 
     def _fresh_folder(self, setup: Setup) -> Path:
         self._starts += 1
@@ -69,24 +68,24 @@ class Stage:
 
     @asynccontextmanager
     async def on(self, setup: Setup) -> AsyncIterator[Cluster]:
-        """The cluster for one window."""
+        """Provide a running cluster with a stable leader for one measurement window."""
         if setup.system.needs_fresh_cluster:
             async with setup.system.running(self._fresh_folder(setup), setup.hosts) as cluster:
                 await setup.prepare(cluster)
                 yield cluster
             return
         cluster = self._clusters[setup]
-        _wake(cluster)
+        _resume(cluster)
         try:
             await wait_until_settled(cluster, setup.system.settles_s)
             yield cluster
         finally:
-            _sleep(cluster)
+            _suspend(cluster)
 
 
 @asynccontextmanager
 async def open_stage(setups: Sequence[Setup], folder: Path) -> AsyncIterator[Stage]:
-    """Start all clusters, one after the other, each asleep before the next one starts."""
+    """Start the clusters one at a time, suspending each before the next starts, and yield the pool."""
     async with AsyncExitStack() as stack:
         stage = Stage(folder)
         for setup in setups:
@@ -95,19 +94,19 @@ async def open_stage(setups: Sequence[Setup], folder: Path) -> AsyncIterator[Sta
 
 
 async def wait_until_settled(cluster: Cluster, seconds: float) -> None:
-    """Wait until the same server has led for so long: those that slept may elect anew when they wake."""
+    """Wait until one server has been leader for ``seconds``. A resumed cluster may hold an election first."""
     leader, since = await cluster.leader(), trio.current_time()
     while trio.current_time() < since + seconds:
-        await trio.sleep(_ASK_AGAIN_S)
+        await trio.sleep(_POLL_INTERVAL_S)
         if (now_leading := await cluster.leader()) != leader:
             leader, since = now_leading, trio.current_time()
 
 
-def _sleep(cluster: Cluster) -> None:
+def _suspend(cluster: Cluster) -> None:
     for server in cluster.servers:
         cluster.stop(server)
 
 
-def _wake(cluster: Cluster) -> None:
+def _resume(cluster: Cluster) -> None:
     for server in cluster.servers:
         cluster.resume(server)

@@ -1,7 +1,7 @@
-"""The cost of a command as three prices: for its share of a slot, for its share of a client's frame, for itself.
+"""A linear model of a command's CPU cost, with one price per log slot, one per client frame and one per command.
 
-A slot is written, sent and answered once whatever is in it; so is a frame. What a load costs therefore follows from
-how many commands share a slot and how many share a frame, and those two follow from how many are under way.
+A slot is written, replicated and acknowledged once, however many commands it holds. The same is true of a client frame.
+The cost of a workload therefore depends on the batch sizes of slots and frames, which depend on the concurrency.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import numpy
 
 @attrs.frozen(kw_only=True)
 class Load:
-    """One load as it was measured.
+    """The measured batching and CPU cost of one workload.
 
-    Parameters
-    ----------
-    slots, frames: for one command; 1.0 means that each had its own.
-    cpu_us: of all processes together, for one command.
+    Attributes:
+        slots: Log slots per command. 1.0 means that there was no batching.
+        frames: Client frames per command.
+        cpu_us: CPU microseconds per command, summed over all processes.
     """
 
     slots: float
@@ -29,40 +29,41 @@ class Load:
 
 @attrs.frozen(kw_only=True)
 class Prices:
-    """Microseconds of CPU, of all replicas and the client together."""
+    """CPU microseconds per slot, per frame and per command, summed over all replicas and the client."""
 
     slot_us: float
     frame_us: float
     command_us: float
 
     def of(self, load: Load) -> float:
-        """What a command of this load should cost."""
+        """Return the predicted CPU microseconds per command for the workload."""
         return self.slot_us * load.slots + self.frame_us * load.frames + self.command_us
 
 
 def fit(loads: Sequence[Load]) -> Prices:
-    """The prices that are nearest to what was measured, each load counting by its share and no price below zero.
+    """Fit non-negative prices to the measured workloads, minimising the squared relative error.
 
-    Raises
-    ------
-    ValueError: fewer loads than prices.
+    Raises:
+        ValueError: There are fewer workloads than prices.
     """
     if len(loads) < len(attrs.fields(Prices)):
-        raise ValueError(f"{len(loads)} loads can't tell three prices apart; measure more kinds.")
+        raise ValueError(f"fitting three prices needs at least three workloads, not {len(loads)}; measure more kinds.")
     rows = numpy.array([[each.slots, each.frames, 1.0] for each in loads])
     costs = numpy.array([each.cpu_us for each in loads])
-    return Prices(**dict(zip(("slot_us", "frame_us", "command_us"), _nearest(rows / costs[:, None]), strict=True)))
+    return Prices(
+        **dict(zip(("slot_us", "frame_us", "command_us"), _solve_non_negative(rows / costs[:, None]), strict=True))
+    )
 
 
-def _nearest(shares: numpy.ndarray) -> list[float]:
-    """Least squares against 1; a price that comes out below zero is zero, and the others are found without it."""
-    kept = list(range(shares.shape[1]))
-    while kept:
-        found = numpy.linalg.lstsq(shares[:, kept], numpy.ones(len(shares)), rcond=None)[0]
+def _solve_non_negative(shares: numpy.ndarray) -> list[float]:
+    """Solve ``shares @ prices = 1`` by least squares. Fix a negative price at zero and refit the others."""
+    active = list(range(shares.shape[1]))
+    while active:
+        found = numpy.linalg.lstsq(shares[:, active], numpy.ones(len(shares)), rcond=None)[0]
         if (found >= 0).all():
             break
-        kept.remove(kept[int(found.argmin())])
+        active.remove(active[int(found.argmin())])
     prices = [0.0] * shares.shape[1]
-    for place, price in zip(kept, found if kept else (), strict=True):
-        prices[place] = float(price)
+    for column, price in zip(active, found if active else (), strict=True):
+        prices[column] = float(price)
     return prices

@@ -1,4 +1,4 @@
-"""What can go wrong while measuring, apart from what the measured systems do."""
+"""Errors that prevent a benchmark from producing a result."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ class BenchError(ReplogError):
 
 
 class ChildFailed(BenchError):
-    """A child process ended when it should not have; the message ends with the last lines it wrote."""
+    """A child process of the benchmark failed. If it exited, the message ends with its last lines of output."""
 
     exit_code = 3

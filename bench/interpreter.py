@@ -1,7 +1,7 @@
-"""Which Python is measured: how it was built, and running the whole benchmark with another one.
+"""Detect how the Python interpreter was built, and re-execute the benchmark under another interpreter.
 
-An interpreter that was compiled with the profile of a run (PGO) takes about a sixth less CPU for the same program,
-which is more than most changes to the program give. So a figure says which kind it was made with.
+An interpreter built with profile-guided optimization (PGO) uses about a sixth less CPU, which is more than most code
+changes save. Every result therefore records the kind of build.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .errors import BenchError
 OPTION = "--python"
 _ROOT = Path(__file__).parent.parent
 _CHOSEN = "BENCH_PYTHON"
-"""Set for the process that was started for ``--python``, so that it does not start another."""
+"""Environment variable set when re-executing for ``--python``, so that the new process does not re-execute again."""
 _NEEDED = ("replog.client", "replog.config", "lmdb", "trio", "psutil", "hdrh.histogram")
 _HAS_ALL = "all there"
 _PACKAGED = ("debian", "ubuntu")
@@ -32,14 +32,13 @@ _PACKAGED = ("debian", "ubuntu")
 
 @attrs.frozen(kw_only=True)
 class Build:
-    """How an interpreter was made.
+    """The build options of a Python interpreter.
 
-    Parameters
-    ----------
-    python: its kind and version.
-    is_profile_guided: compiled with the profile of a run.
-    has_lto: optimized across its source files when it was linked.
-    known_from: what says so.
+    Attributes:
+        python: The implementation and version.
+        is_profile_guided: Whether it was built with profile-guided optimization (PGO).
+        has_lto: Whether it was built with link-time optimization.
+        known_from: The evidence for ``is_profile_guided``.
     """
 
     python: str
@@ -49,12 +48,12 @@ class Build:
 
     @property
     def words(self) -> str:
-        """As a caption says it."""
+        """The version and PGO status as text for a chart caption or table title."""
         return f"{self.python} {'with PGO' if self.is_profile_guided else 'without PGO'}"
 
 
 def this_build() -> Build:
-    """Of the interpreter that runs this, which is also that of the replicas and of the load generator."""
+    """Return the build options of the current interpreter, which also runs the replicas and the load generator."""
     return build_of(
         f"{platform.python_implementation()} {platform.python_version()}",
         sysconfig.get_config_vars(),
@@ -63,17 +62,17 @@ def this_build() -> Build:
 
 
 def build_of(python: str, settings: Mapping[str, Any], *, distribution: str) -> Build:
-    """Read it from what an interpreter tells of its own configuration.
+    """Derive an interpreter's build options from its configuration variables.
 
-    Parameters
-    ----------
-    settings: as ``sysconfig.get_config_vars`` gives them.
-    distribution: ``ID`` of the system whose package the interpreter is; empty for any other.
+    Args:
+        python: The implementation and version.
+        settings: The result of ``sysconfig.get_config_vars``.
+        distribution: The os-release ``ID`` if the interpreter is a system package, otherwise empty.
     """
     arguments = str(settings.get("CONFIG_ARGS") or "")
     is_guided, known_from = "--enable-optimizations" in arguments, "CONFIG_ARGS"
     if not is_guided and distribution in _PACKAGED and settings.get("PGO_PROF_USE_FLAG") == "":
-        # Debian's build names no option; it profiles by itself, and takes the flags out of what is installed.
+        # Debian builds with PGO without passing the configure option, and strips the flags from the installed files.
         is_guided, known_from = True, f"{distribution}'s package, which takes the profile's flags out"
     has_lto = "--with-lto" in arguments or "-flto" in str(settings.get("PY_LDFLAGS") or "")
     return Build(python=python, is_profile_guided=is_guided, has_lto=has_lto, known_from=known_from)
@@ -87,31 +86,29 @@ def _distribution() -> str:
 
 
 def go_on_with_chosen(words: Sequence[str]) -> None:
-    """Start again with the interpreter that ``--python`` names, if there is one; then this call does not return.
+    """Re-execute the benchmark under the interpreter given by ``--python``. Return only if there is no need to.
 
-    So everything that is measured is Python of one kind: replicas, load generator, PySyncObj's nodes, and what the
-    commands that look inside time in their own process.
+    The replicas, the load generator, PySyncObj's nodes and the in-process microbenchmarks then all use that
+    interpreter.
 
-    Parameters
-    ----------
-    words: the command line after the program's name.
+    Args:
+        words: The command-line arguments, without the program name.
 
-    Raises
-    ------
-    BenchError: there is no such interpreter, or it does not find the packages.
+    Raises:
+        BenchError: The interpreter does not exist or cannot import the required packages.
     """
     word = chosen(words)
     if not word or os.environ.get(_CHOSEN) == word:
         return
     path = shutil.which(word)
     if path is None:
-        raise BenchError(f"{word} is no program that can be started; name a Python, like {OPTION} /usr/bin/python3.")
+        raise BenchError(f"{word} is not an executable. Give a Python interpreter, such as {OPTION} /usr/bin/python3.")
     environment = {**os.environ, _CHOSEN: word, "PYTHONPATH": os.pathsep.join(_paths_for(path))}
     os.execve(path, [path, "-m", "bench", *words], environment)
 
 
 def chosen(words: Sequence[str]) -> str:
-    """What follows ``--python``; empty if it is not among the words."""
+    """Return the value of ``--python`` in the arguments, or an empty string if the option is absent."""
     for word, following in pairwise([*words, ""]):
         if word == OPTION:
             return following
@@ -121,35 +118,35 @@ def chosen(words: Sequence[str]) -> str:
 
 
 def _paths_for(path: str) -> list[str]:
-    """What its PYTHONPATH must hold: its own packages if it has them, or else ours if they fit it."""
+    """Return the PYTHONPATH for another interpreter. Add our site-packages if it needs them and has the same ABI."""
     own, ours = [str(_ROOT)], [str(_ROOT), *dict.fromkeys(sysconfig.get_path(name) for name in ("purelib", "platlib"))]
-    if not (lack := _lack(path, own)):
+    if not (lack := _import_error(path, own)):
         return own
     if _abi(path) == sysconfig.get_config_var("SOABI"):
-        lack = _lack(path, ours)
+        lack = _import_error(path, ours)
     if lack:
         raise BenchError(
-            f"{path} can't run the benchmark: {lack}. Make an environment with it (`make env PYTHON={path}` in "
-            "another checkout) and name the bin/python of that."
+            f"{path} can't run the benchmark: {lack}. Create an environment for it (`make env PYTHON={path}` in "
+            "another checkout) and pass that environment's bin/python."
         )
     return ours
 
 
-def _lack(path: str, paths: Sequence[str]) -> str:
-    """What it says when it is to import what is needed; empty if it has all."""
+def _import_error(path: str, paths: Sequence[str]) -> str:
+    """Import the required packages in another interpreter. Return the error, or an empty string on success."""
     program = f"import importlib\nfor name in {_NEEDED!r}:\n    importlib.import_module(name)\nprint({_HAS_ALL!r})"
-    done = _ask(path, paths, program)
+    done = _run_python(path, paths, program)
     if done.stdout.strip() == _HAS_ALL:
         return ""
-    said = done.stderr.strip().splitlines() or ["it is no Python"]
+    said = done.stderr.strip().splitlines() or ["it is not a Python interpreter"]
     return said[-1]
 
 
 def _abi(path: str) -> str:
-    """For which interpreters' compiled modules it is made; empty if it is no Python."""
-    return _ask(path, [], "import sysconfig; print(sysconfig.get_config_var('SOABI'))").stdout.strip()
+    """Return an interpreter's ABI tag (SOABI), or an empty string if the program is not Python."""
+    return _run_python(path, [], "import sysconfig; print(sysconfig.get_config_var('SOABI'))").stdout.strip()
 
 
-def _ask(path: str, paths: Sequence[str], program: str) -> subprocess.CompletedProcess[str]:
+def _run_python(path: str, paths: Sequence[str], program: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     return subprocess.run([path, "-c", program], env=environment, capture_output=True, text=True, check=False)

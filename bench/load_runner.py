@@ -1,4 +1,4 @@
-"""What the commands that put load on a cluster share: measure in rounds, show a table, write the result file."""
+"""Shared steps of the load benchmarks: measure in rounds, print a table and write the result file."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def measure_and_show(
     columns: Sequence[Column],
     settings: dict[str, Any] | None = None,
 ) -> int:
-    """Returns the exit code."""
+    """Measure the cells, print the table, write the result file and return the exit code."""
     with options.data_folder() as folder:
         outcome = trio.run(lambda: measure_rounds(command, cells, rounds=options.rounds, folder=folder))
         with result_file(
@@ -39,6 +39,6 @@ def measure_and_show(
 
 
 def described(cells: Sequence[Cell]) -> dict[str, dict[str, str]]:
-    """Version, durability and who is asked of each system, for the result file."""
+    """Return each system's version, durability guarantee and client routing, for the result file."""
     systems = {cell.setup.system.name: cell.setup.system for cell in cells}
     return {name: each.about() for name, each in systems.items()}

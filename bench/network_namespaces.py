@@ -1,7 +1,7 @@
-"""Hosts of their own for servers: network namespaces on one bridge, whose cables can be pulled.
+"""Run servers in separate network namespaces on one bridge, so that a benchmark can partition them.
 
-A server that is cut off is the fault that neither a killed nor a stopped process shows: it runs on and believes that
-it leads, its sockets stay open, and nothing answers. Needs root and iproute2; everything made here is removed again.
+A partition differs from a killed or suspended process: the server keeps running as leader and its sockets stay open,
+but no packet gets through. This module needs root and iproute2, and removes everything that it creates.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .systems import Host
 
 
 def missing_namespaces() -> str | None:
-    """Why hosts can't be made here, or None."""
+    """Return the reason why network namespaces cannot be created on this machine, or None if they can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     if shutil.which("ip") is None:
@@ -30,7 +30,7 @@ def missing_namespaces() -> str | None:
 
 
 def _name(number: int) -> str:
-    """Names that two benchmarks on one machine do not share; an interface's name has 15 characters at most."""
+    """Return a namespace and interface name unique to this process. Linux limits interface names to 15 characters."""
     return f"rb{os.getpid()}x{number}"
 
 
@@ -41,25 +41,25 @@ def _ip(*words: str) -> None:
 
 
 class Network:
-    """Hosts ``0 .. count - 1`` on one bridge; this process is on it too. Made by ``private_network``."""
+    """``count`` network namespaces joined by a bridge that this process can reach. Use ``private_network``."""
 
     def __init__(self, count: int) -> None:
-        # Two benchmarks at once get different subnets, since process ids differ.
+        # Derive the subnet from the process id, so that concurrent benchmarks are unlikely to collide.
         self._subnet = f"10.213.{os.getpid() % 256}"
         self.hosts = [
             Host(f"{self._subnet}.{number}", ("ip", "netns", "exec", _name(number))) for number in range(1, count + 1)
         ]
 
     def pull(self, host: Host) -> None:
-        """Pull a host's cable: nothing reaches it and nothing it sends arrives; no connection is closed."""
+        """Partition a host by taking its network link down. Its packets are dropped, but its connections stay open."""
         _ip("link", "set", _name(self.hosts.index(host) + 1), "down")
 
     def plug(self, host: Host) -> None:
-        """Put the cable back."""
+        """Heal a host's partition by bringing its network link back up."""
         _ip("link", "set", _name(self.hosts.index(host) + 1), "up")
 
     def make(self, stack: ExitStack) -> None:
-        """Make everything, and have ``stack`` remove it."""
+        """Create the bridge and the namespaces, and register their removal with ``stack``."""
         bridge = _name(0)
         _ip("link", "add", bridge, "type", "bridge")
         stack.callback(_ip, "link", "delete", bridge)
@@ -72,7 +72,7 @@ class Network:
         _ip("netns", "add", name)
         stack.callback(_ip, "netns", "delete", name)
         _ip("link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", name)
-        # A namespace lives on while a socket in it still waits for an answer; its cable must not.
+        # A namespace outlives its deletion while one of its sockets awaits a reply, so delete the link explicitly.
         stack.callback(_ip, "link", "delete", name)
         _ip("link", "set", name, "master", bridge, "up")
         _ip("-n", name, "address", "add", f"{address}/24", "dev", "eth0")
@@ -82,7 +82,7 @@ class Network:
 
 @contextmanager
 def private_network(count: int) -> Iterator[Network]:
-    """A network of ``count`` hosts that is gone when the block ends."""
+    """Create a network of ``count`` hosts, and remove it when the ``with`` block exits."""
     with ExitStack() as stack:
         network = Network(count)
         network.make(stack)

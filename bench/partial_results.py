@@ -1,4 +1,4 @@
-"""A run of many windows that ends early: those that are finished are shown and written, as if they were all."""
+"""Keep the completed measurements when Ctrl-C or an error ends a benchmark early."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ INTERRUPTED = "interrupted: what came after is not measured"
 
 @contextmanager
 def keep_found(found: Sized, failures: list[str]) -> Iterator[None]:
-    """Ctrl-C, or an error, ends what is measured inside, and the whole command only if nothing was ``found`` yet.
+    """Suppress Ctrl-C or a ``ReplogError`` in the block if ``found`` already holds results, so that they can be saved.
 
-    It is told, and put among the ``failures``.
+    The cause is printed and appended to ``failures``. If ``found`` is empty, the exception propagates.
     """
     try:
         yield
@@ -35,20 +35,20 @@ def keep_found(found: Sized, failures: list[str]) -> Iterator[None]:
 
 
 def end_as_interrupted() -> None:
-    """Let ``kill`` and ``timeout`` do what Ctrl-C does: by themselves they would leave the clusters' data behind."""
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # or nobody would hear either
+    """Treat SIGTERM like Ctrl-C, so that ``kill`` and ``timeout`` do not leave the clusters' data behind."""
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # Otherwise SIGTERM could end up ignored.
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
 def _is_interrupt(error: BaseException | None) -> bool:
-    """Whether Ctrl-C began it: a store that is struck in a write says that the write failed."""
+    """Return whether Ctrl-C caused the error. A store that is interrupted mid-write reports a write failure instead."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(_is_interrupt, error.exceptions))
     return error is not None and (isinstance(error, KeyboardInterrupt) or _is_interrupt(error.__context__))
 
 
 def exit_code(failures: Sequence[str]) -> int:
-    """That of an interrupt, that of a failed child if any window gave no result, or 0."""
+    """Return the exit code of a run: that of an interrupt, that of ``ChildFailed`` after any failure, otherwise 0."""
     if INTERRUPTED in failures:
         return ExitCode.INTERRUPTED
     return ChildFailed.exit_code if failures else ExitCode.OK

@@ -1,4 +1,4 @@
-"""Says on stderr what is being measured and how much is left."""
+"""Report a benchmark's progress on stderr."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from replog.cli_kit import note, stderr_console
 
 Step = Callable[[str], None]
-"""Called before each window, with what it is."""
+"""A progress callback, called with a description before each measurement starts."""
 
 
 @contextmanager
 def progress(title: str, steps: int) -> Iterator[Step]:
-    """A progress bar on a terminal; one line a step elsewhere, so that a log shows where a run stands."""
+    """Yield a progress callback that updates a bar on a terminal, and otherwise prints one line per step."""
     console = stderr_console()
     if not console.is_terminal:
         yield _lines(title, steps)

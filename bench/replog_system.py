@@ -1,4 +1,4 @@
-"""Our own cluster under measurement: real replica processes with the default settings."""
+"""Run replog as a system under test, with real replica processes and the default settings."""
 
 from __future__ import annotations
 
@@ -27,15 +27,14 @@ _CLUSTER_ID = "be" * 16
 
 
 class ReplogCluster(Cluster):
-    """A running one.
+    """A running replog cluster under test.
 
-    Parameters
-    ----------
-    endpoints: address of each replica, by its name.
-    pids: says which process ids the running ones have.
-    folder: where the load generator's words go.
-    system: whose it is, in results.
-    tls: the folder with what clients have to show; none where nothing is encrypted.
+    Args:
+        endpoints: The address of each replica, by name.
+        pids: Returns the process id of each running replica, by name.
+        folder: The directory for the load generator's log.
+        system: The system name to record in results.
+        tls: The clients' TLS options. The default is plaintext.
     """
 
     def __init__(
@@ -61,21 +60,21 @@ class ReplogCluster(Cluster):
         return list(self._endpoints.values())
 
     def endpoint(self, name: str) -> str:
-        """Where one replica answers."""
+        """Return the address of the named replica."""
         return self._endpoints[name]
 
     async def leader(self, *, without: str = "") -> str:
-        """Ask the replicas in turn until one says it leads."""
+        """Poll the replicas until one reports that it is the leader, and return its name."""
         with trio.move_on_after(_START_S_MAX):
             while True:
                 for name, endpoint in self._endpoints.items():
                     if name != without and name in self.servers and await _is_leading(endpoint, self.tls):
                         return name
                 await trio.sleep(0.02)
-        raise ChildFailed("replog: no replica leads")
+        raise ChildFailed(f"replog: no leader was elected within {_START_S_MAX:.0f} s")
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Load from one process with ``plan.connections`` client objects; each finds the leader by itself."""
+        """Measure one window of load from a generator process with ``plan.connections`` clients."""
         command = await self.generator(plan)
         with started(
             command.words, log_path=command.log_path, has_pipes=True, environment=command.environment
@@ -108,12 +107,11 @@ async def _is_leading(endpoint: str, tls: replog.TlsOptions) -> bool:
 
 
 class Replog(System):
-    """replog from this tree.
+    """The replog of this source tree, as a system under test.
 
-    Parameters
-    ----------
-    state_machine: ``module:Class`` that the replicas run.
-    settings: differences from the defaults, nested as in ``replica.toml``.
+    Args:
+        state_machine: The ``module:Class`` that the replicas run.
+        settings: Overrides of the default settings, nested as in ``replica.toml``.
     """
 
     name = "replog"
@@ -137,7 +135,7 @@ class Replog(System):
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
         if any(host != LOOPBACK for host in hosts):
             if self._is_secured:
-                raise ChildFailed(f"{self.name} is measured on this machine alone")
+                raise ChildFailed(f"{self.name} can only be measured on loopback, not in network namespaces")
             async with self._running_on(folder, hosts) as cluster:
                 yield cluster
             return
@@ -153,7 +151,7 @@ class Replog(System):
 
     @asynccontextmanager
     async def _running_on(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
-        """Replicas with addresses of their own, by the commands that an operator uses."""
+        """Start one replica on each host with ``replog init`` and ``replog serve``, as an operator would."""
         ports = free_ports(len(hosts))
         endpoints = {
             f"n{number}": f"{host.address}:{port}"
@@ -195,7 +193,7 @@ class Replog(System):
 
 
 class ReplogDirect(Replog):
-    """The same without the log's journal: each write goes to LMDB at once."""
+    """replog with the write-ahead journal disabled, so that every log write commits directly to LMDB."""
 
     name = "replog-direct"
 
@@ -204,16 +202,16 @@ class ReplogDirect(Replog):
 
 
 class ReplogTls(Replog):
-    """The same over TLS, between the replicas and with clients; on one machine only."""
+    """replog with TLS on peer and client connections. It can only be measured on loopback."""
 
     name = "replog-tls"
     _is_secured = True
 
 
 def ours(*, tls: bool) -> Replog:
-    """What ``--tls`` chooses."""
+    """Return the replog variant that ``--tls`` selects."""
     return ReplogTls() if tls else Replog()
 
 
 OURS = (Replog.name, ReplogDirect.name, ReplogTls.name)
-"""The systems of this tree."""
+"""The names of the replog variants, as opposed to the third-party systems."""

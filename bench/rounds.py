@@ -1,4 +1,4 @@
-"""Measures cells in rounds: every cell once, then every cell again, so that drift of the machine hits all alike."""
+"""Measure every workload once per round, so that drift in the machine's speed affects all workloads equally."""
 
 from __future__ import annotations
 
@@ -19,16 +19,15 @@ from .partial_results import keep_found
 from .progress import Step, progress
 
 _FIRST_WARMUP_S = 3.0
-"""Before the first window of a cluster that a virtual machine has yet to compile."""
+"""Seconds of unmeasured load that let a JIT-compiled server warm up before its first measurement."""
 
 
 @attrs.frozen(kw_only=True, eq=False)
 class Cell:
-    """One load on one cluster.
+    """One workload on one cluster, which becomes one row of the result table.
 
-    Parameters
-    ----------
-    label: what sets it apart in its table.
+    Attributes:
+        label: The text that distinguishes the row from the others.
     """
 
     setup: Setup
@@ -42,11 +41,10 @@ class Cell:
 
 @attrs.frozen(kw_only=True)
 class Outcome:
-    """What all rounds gave.
+    """The results of all rounds of a benchmark.
 
-    Parameters
-    ----------
-    failures: a sentence for each window that gave no result.
+    Attributes:
+        failures: One message for each measurement window that produced no result.
     """
 
     series: Sequence[Series]
@@ -54,10 +52,9 @@ class Outcome:
 
 
 async def measure_rounds(title: str, cells: Sequence[Cell], *, rounds: int, folder: Path) -> Outcome:
-    """Start every cluster that a cell names, and measure.
+    """Start the clusters that the cells need, and measure each cell once per round.
 
-    A window that fails costs its own row a round and nothing else: a quarter of an hour of the others is not lost. Nor
-    is it by Ctrl-C.
+    A failed measurement is recorded and the run continues. Ctrl-C keeps the completed measurements.
     """
     setups = list(dict.fromkeys(cell.setup for cell in cells))
     measured: dict[Cell, list[Measurement]] = {}
@@ -66,14 +63,14 @@ async def measure_rounds(title: str, cells: Sequence[Cell], *, rounds: int, fold
         async with open_stage(setups, folder) as stage:
             await _warm_up(setups, cells, stage)
             for number in range(1, rounds + 1):
-                for setup, some in itertools.groupby(cells, key=_awake_together):
+                for setup, some in itertools.groupby(cells, key=_cluster_key):
                     await _measure_some(list(some), setup, f"round {number}", measured, failures, stage, step)
     series = [Series(measured[cell], cell.label) for cell in cells if cell in measured]
     return Outcome(series=series, failures=failures)
 
 
 async def _warm_up(setups: Sequence[Setup], cells: Sequence[Cell], stage: Stage) -> None:
-    """Bring those that get faster as they run to their speed before anything counts."""
+    """Put unmeasured load on the JIT-compiled systems, so that they reach full speed before the first round."""
     for setup in setups:
         if setup.system.is_compiled_while_it_runs:
             plan = max((cell.plan for cell in cells if cell.setup is setup), key=lambda plan: plan.outstanding)
@@ -81,8 +78,8 @@ async def _warm_up(setups: Sequence[Setup], cells: Sequence[Cell], stage: Stage)
                 await cluster.measure(attrs.evolve(plan, warmup_s=0.0, seconds=_FIRST_WARMUP_S))
 
 
-def _awake_together(cell: Cell) -> Setup | Cell:
-    """Neighbours that share a cluster keep it awake; one that must be fresh is shared by nobody."""
+def _cluster_key(cell: Cell) -> Setup | Cell:
+    """Return the key that groups consecutive cells on one resumed cluster. A fresh cluster is never shared."""
     return cell if cell.setup.system.needs_fresh_cluster else cell.setup
 
 

@@ -1,4 +1,4 @@
-"""Options that mean the same for every measurement."""
+"""Command-line options and argument types shared by all benchmarks."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ _Command = TypeVar("_Command", bound=Callable[..., int])
 
 DEFAULT_RESULTS = Path(__file__).parent / "results"
 VALUE_BYTES_LARGEST = NodeOptions().command_bytes_max - 64
-"""What a replica takes in one command, without the key."""
+"""The largest value that fits in one put command, leaving space for the key."""
 
 
 def read_names(text: str) -> tuple[str, ...]:
-    """Split ``kill,stop``; raises ``ValueError`` if nothing is named: then there would be nothing to measure."""
+    """Split a comma-separated list such as ``kill,stop``. Raise ``ValueError`` if the list is empty."""
     names = tuple(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     if not names:
-        raise ValueError(f"{text!r} names nothing.")
+        raise ValueError(f"{text!r} must contain at least one value.")
     return names
 
 
 def read_numbers(text: str) -> tuple[int, ...]:
-    """Split ``1,16,64``; raises ``ValueError`` naming a part that is no positive whole number."""
+    """Parse a list such as ``1,16,64``. Raise ``ValueError`` if an item is not a positive integer."""
     try:
         return tuple(dict.fromkeys(read_count(part) for part in read_names(text)))
     except ValueError as error:
@@ -44,13 +44,13 @@ def read_numbers(text: str) -> tuple[int, ...]:
 
 
 def read_count(text: str, least: int = 1) -> int:
-    """Read a whole number from ``least`` on; raises ``ValueError`` for everything else."""
+    """Parse an integer that is at least ``least``. Raise ``ValueError`` for any other text."""
     try:
         count = parse_whole(text)
     except ValueError:
         count = least - 1
     if count < least:
-        raise ValueError(f"{text!r} is no whole number from {least} on.")
+        raise ValueError(f"{text!r} must be an integer of at least {least}.")
     return count
 
 
@@ -64,7 +64,7 @@ def _count_or_none(_type: Any, tokens: Sequence[Any]) -> int:
 
 def _check_warmup(_type: Any, seconds: float) -> None:
     if not 0 <= seconds < math.inf:
-        raise ValueError(f"{seconds} is no time; write seconds from 0 on, like 1.0.")
+        raise ValueError(f"the warm-up must be 0 or more seconds, such as 1.0, not {seconds}.")
 
 
 def _check_value_bytes(_type: Any, sizes: int | tuple[int, ...]) -> None:
@@ -83,7 +83,7 @@ def _names(_type: Any, tokens: Sequence[Any]) -> tuple[str, ...]:
 
 Count = Annotated[int, Parameter(converter=_count, n_tokens=1, accepts_keys=False)]
 CountOrNone = Annotated[int, Parameter(converter=_count_or_none, n_tokens=1, accepts_keys=False)]
-"""Of what 0 leaves out."""
+"""A count option for which 0 skips that part of the benchmark."""
 Numbers = Annotated[
     tuple[int, ...], Parameter(converter=_numbers, n_tokens=1, negative=(), accepts_keys=False, metavar="N,...")
 ]
@@ -93,49 +93,50 @@ Names = Annotated[
 
 ValueBytes = Annotated[Count, Parameter(validator=_check_value_bytes)]
 ValuesBytes = Annotated[Numbers, Parameter(validator=_check_value_bytes)]
-"""Of values that are stored, each by a command of its own."""
+"""A list of value sizes in bytes, each of which must fit in one command."""
 
 WithTls = Annotated[
-    bool, Parameter(name="--tls", negative=(), show_default=False, help="Encrypt what replicas and clients say.")
+    bool, Parameter(name="--tls", negative=(), show_default=False, help="Use TLS for peer and client connections.")
 ]
 
 
 def _check_writable(folder: Path) -> None:
-    """Raise ``BenchError`` if no file can be written there, which need not be there yet."""
+    """Raise ``BenchError`` unless the directory, or its nearest existing ancestor, is writable."""
     place = next(place for place in (folder, *folder.parents) if place.exists())
     if not place.is_dir() or not os.access(place, os.W_OK):
-        raise BenchError(f"no result file can be written to {folder}; name another folder with --results.")
+        raise BenchError(f"cannot write a result file to {folder}; choose another directory with --results.")
 
 
 @Parameter(name="*")
 @attrs.frozen(kw_only=True)
 class RunOptions:
-    """How long, how often, and where everything goes."""
+    """The duration, repetitions and directories of a benchmark run."""
 
     rounds: Count = 5
-    """Measured windows of each kind; the table shows their median and range."""
+    """Number of times each workload is measured; the table shows the median and the range."""
     seconds: Seconds = 6.0
-    """Length of one window."""
+    """Duration of each measurement in seconds."""
     warmup: Annotated[float, Parameter(validator=_check_warmup)] = 1.0
-    """Seconds of the same load before a window opens."""
+    """Seconds of unmeasured load before each measurement."""
     results: Path = DEFAULT_RESULTS
-    """Folder for the result file."""
+    """Directory for the result file."""
     data: ExistingDirectory = Path("/var/tmp")
-    """Folder the clusters keep their data under, on the disk that is to be measured."""
+    """Directory for the clusters' temporary data; put it on the disk that you want to measure."""
     python: str | None = None
-    """Interpreter for everything that is Python here: replicas, load generator, PySyncObj (this one if left out)."""
+    """Python interpreter for the replicas, the load generator and PySyncObj; defaults to the current one."""
     as_json: Annotated[bool, Parameter(name="--json", negative=())] = False
-    """Print one JSON object a line on stdout instead of a table."""
+    """Print one JSON object per line instead of a table."""
 
     def settings(self, **others: Any) -> dict[str, Any]:
-        """What the result file records of how it was run."""
+        """Return the run's settings, merged with ``others``, for the result file."""
         return {"rounds": self.rounds, "seconds": self.seconds, "warmup_s": self.warmup, **others}
 
     @contextmanager
     def data_folder(self) -> Iterator[Path]:
-        """A fresh folder on the measured disk, gone afterwards. (``/tmp`` is memory on many machines.)
+        """Yield a temporary directory under ``--data``. ``/tmp`` is avoided because it is often in memory.
 
-        Raises ``BenchError`` if there is no place for the result: better now than after an hour.
+        Raises:
+            BenchError: The results directory is not writable. This is checked first, so that no long run is wasted.
         """
         _check_writable(self.results)
         with tempfile.TemporaryDirectory(prefix="replog-bench-", dir=self.data, ignore_cleanup_errors=True) as folder:
@@ -143,10 +144,13 @@ class RunOptions:
 
 
 def with_own_defaults(command: _Command) -> _Command:
-    """Let the options that ``command`` has by itself hold for those that its command line doesn't name.
+    """Make a subcommand's own ``RunOptions`` defaults apply to the options that the command line omits.
 
-    The parser makes all of them anew as soon as one is named, by the defaults of their class: with --json an hour would
-    become six seconds. So the command gets a class of its own, from which its help is made, too.
+    As soon as one option is given, the parser builds a new ``RunOptions`` from the class defaults, so ``--json`` would
+    turn
+    a one-hour run into six seconds. This decorator gives the subcommand a subclass with its own defaults, which also
+    appear
+    in its help.
     """
     own = inspect.signature(command).parameters["options"].default
     fields = {

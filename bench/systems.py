@@ -1,4 +1,4 @@
-"""What the benchmark asks of a system, ours or another: start a cluster, find its leader, put load on it."""
+"""The interface of a system under test: start a cluster, find its leader and put load on it."""
 
 from __future__ import annotations
 
@@ -20,12 +20,11 @@ from .load.window import During
 
 @attrs.frozen
 class Host:
-    """Where a server runs.
+    """The network location of one server: loopback or a network namespace.
 
-    Parameters
-    ----------
-    address: what it listens on and is reached at.
-    enter: words before a command that make it run there.
+    Attributes:
+        address: The IP address that the server listens on.
+        enter: The command prefix that runs a program in the host's network namespace.
     """
 
     address: str = "127.0.0.1"
@@ -41,24 +40,22 @@ class Cluster(abc.ABC):
     @property
     @abc.abstractmethod
     def servers(self) -> Mapping[str, int]:
-        """Process id of each server, by its name."""
+        """The process id of each server, by name."""
 
     @abc.abstractmethod
     async def leader(self, *, without: str = "") -> str:
-        """Name of the server that leads at the moment, waiting until one does.
+        """Wait until the cluster has a leader, and return the leader's name.
 
-        Parameters
-        ----------
-        without: a server that is not asked, since it hangs or is cut off.
+        Args:
+            without: A server not to query, because it is suspended or partitioned.
 
-        Raises
-        ------
-        ChildFailed: none leads for too long.
+        Raises:
+            ChildFailed: No leader was elected in time.
         """
 
     @abc.abstractmethod
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Put load on it from a process of its own and say what came of it."""
+        """Run a load generator process against the cluster for one window, and return the measurement."""
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         """Return the command of a load generator that can run ``plan`` in slices.
@@ -68,47 +65,49 @@ class Cluster(abc.ABC):
         raise BenchError(f"{type(self).__name__} has no load generator that runs in slices.")
 
     def kill(self, server: str) -> None:
-        """SIGKILL: the process is gone and its sockets close."""
+        """Kill a server with SIGKILL, which closes its sockets."""
         os.kill(self.servers[server], signal.SIGKILL)
 
     def stop(self, server: str) -> None:
-        """SIGSTOP: the process hangs and its sockets stay open, as with a stalled disk or a frozen host."""
+        """Suspend a server with SIGSTOP. Its sockets stay open, as with a stalled disk or a frozen host."""
         os.kill(self.servers[server], signal.SIGSTOP)
 
     def resume(self, server: str) -> None:
-        """SIGCONT: a stopped server goes on."""
+        """Resume a suspended server with SIGCONT."""
         os.kill(self.servers[server], signal.SIGCONT)
 
 
 class System(abc.ABC):
-    """A kind of system that can be measured."""
+    """A replicated system that the benchmarks can start and measure, such as replog or etcd."""
 
     name: str
     durability: str
-    """What is on disk when an operation is answered, as it is measured here."""
+    """A description of what is on disk when the system acknowledges a write, in the benchmarked configuration."""
     asked: str
-    """Whom its clients are connected to: a server that is not the leader costs a hop more."""
+    """A description of which servers the clients connect to. Going through a follower costs an extra network hop."""
     needs_fresh_cluster: bool = False
-    """Whether it gets slower the more it has done, so that only a new cluster for each window shows its best."""
+    """Whether the system slows down as it accumulates data, so that each measurement needs a new cluster."""
     is_compiled_while_it_runs: bool = False
-    """Whether it gets faster in its first seconds under load, as Java does."""
+    """Whether the system is JIT-compiled, like Java, and so speeds up during its first seconds under load."""
     settles_s: float = 1.0
-    """How long its leader must have led after a pause to be believed."""
+    """Seconds for which the leader must stay the same before a resumed cluster counts as stable."""
     stop_gap_s_max: float = 4.0
-    """How long it may need to notice that its leader hangs: windows of that fault are longer than this."""
+    """The longest time the system may take to detect a suspended leader. A SIGSTOP measurement must last longer."""
 
     @abc.abstractmethod
     def missing(self) -> str | None:
-        """Why it can't be measured here, or None."""
+        """Return the reason why the system cannot be measured on this machine, or None if it can."""
 
     @abc.abstractmethod
     def version(self) -> str:
-        """Version of what is installed."""
+        """Return the installed version of the system."""
 
     def about(self) -> dict[str, str]:
-        """What a result file says of it."""
+        """Return the system's description for the result file."""
         return {"version": self.version(), "durability": self.durability, "asked": self.asked}
 
     @abc.abstractmethod
     def running(self, folder: Path, hosts: Sequence[Host]) -> AbstractAsyncContextManager[Cluster]:
-        """A cluster of one server a host, with its data in ``folder``, ready to serve; gone when the block ends."""
+        """Run a cluster with one server per host and its data in ``folder``, for the duration of an ``async with``
+        block.
+        """

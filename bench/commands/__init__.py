@@ -1,1 +1,1 @@
-"""One module a command of ``python -m bench``."""
+"""The subcommands of ``python -m bench``, one per module."""

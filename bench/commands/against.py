@@ -1,4 +1,4 @@
-"""``bench against``: whether this version is slower than another checkout of it."""
+"""``bench against``: check this version for performance regressions against another checkout."""
 
 from __future__ import annotations
 
@@ -51,14 +51,13 @@ def against(
     """Compare this version with another checkout, and give a confidence interval for each ratio.
 
     Both clusters keep running, each with the clients of its own version. They take turns under load in short slices:
-    --rounds slices of --seconds for each load. Name this checkout itself to see how much noise the machine has.
+    --rounds slices of --seconds for each workload. Compare this checkout with itself to see how noisy the machine is.
 
-    Parameters
-    ----------
-    checkout
-        Folder of another version of this project: a clone, or a `git worktree`.
-    instances
-        How many times both clusters are started anew. The rounds are divided among the instances.
+    Example: `python -m bench against ../replog-main`
+
+    Args:
+        checkout: Directory with another version of this project: a clone or a `git worktree`.
+        instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
     other = Checkout(_OTHER, checkout)
     setups = [Setup(Checkout(_THIS, Path(replog.__file__).parent.parent)), Setup(other)]

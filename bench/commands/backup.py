@@ -1,4 +1,4 @@
-"""``bench backup``: what saving a shop costs its customers, and how soon a new one begins with it."""
+"""``bench backup``: measure how a backup affects clients, and how long a restore takes."""
 
 from __future__ import annotations
 
@@ -30,22 +30,18 @@ def backup(
     connections: Count = 16,
     options: RunOptions = RunOptions(rounds=1, seconds=40.0),  # noqa: B008 - frozen
 ) -> int:
-    """Save a shop with many orders while more are placed, archive its log, and restore it.
+    """Back up the example shop and archive its log while clients place orders, then restore the backup.
 
-    --seconds is the window in which all of that happens but the restore; --rounds means nothing here.
+    The backup and the archiving must finish within --seconds. --rounds is ignored.
 
-    Parameters
-    ----------
-    orders
-        How many the shop has; filling it takes minutes.
-    kept
-        Folder that keeps the filled shop for the next time with as many orders, as of `bench members`.
-    asked
-        Ask a node for its state, as from another machine, instead of reading it in the node's directory.
-    clients
-        Commands under way.
-    connections
-        Client objects that share them.
+    Example: `python -m bench backup --orders 100000`
+
+    Args:
+        orders: Number of orders to load into the shop first, which can take minutes.
+        kept: Directory that caches the filled shop for later runs with the same --orders, also of `bench members`.
+        asked: Fetch the state from a node over the network instead of reading its data directory.
+        clients: Number of commands in flight.
+        connections: Number of client connections that carry the commands.
     """
     plan = LoadPlan(outstanding=clients, connections=connections, warmup_s=options.warmup, seconds=options.seconds)
     facts: list[dict[str, Any]] = []

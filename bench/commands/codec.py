@@ -1,4 +1,4 @@
-"""``bench codec``: what a command's way through bytes costs."""
+"""``bench codec``: measure the CPU cost of encoding, decoding and applying commands."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def codec(
     commands: Numbers = (1, 16, 256),
     options: RunOptions = RunOptions(rounds=3, seconds=0.3),  # noqa: B008 - frozen
 ) -> int:
-    """Time encoding, decoding and applying commands of 175-byte values, on one core, without network or disk.
+    """Time encoding, decoding and applying commands with 175-byte values, on one core, without network or disk.
 
-    --warmup means nothing here.
+    --warmup is ignored.
 
-    Parameters
-    ----------
-    commands
-        Commands that travel together.
+    Example: `python -m bench codec --commands 1,256`
+
+    Args:
+        commands: Batch sizes to measure, in commands.
     """
     cases = [case for count in commands for case in (*inside.codec_cases(count), *inside.apply_cases(count))]
     cases += inside.order_cases()

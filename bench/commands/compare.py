@@ -1,4 +1,4 @@
-"""``bench compare``: the same puts on replog and on the systems people would take instead."""
+"""``bench compare``: run the same put workload on replog and on comparable systems."""
 
 from __future__ import annotations
 
@@ -57,40 +57,35 @@ def compare(
     instances: Count = 6,
     options: RunOptions = COMPARE_OPTIONS,
 ) -> int:
-    """Measure puts on replog and its peers in interleaved slices, and kill each one's leader.
+    """Compare put throughput, latency and failover time of replog and other systems.
 
     All clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each ratio has a
     confidence interval.
 
-    Everybody runs as shipped, on the same disk, loaded by a client of its own kind over 16 connections: etcd, NATS
-    JetStream and RabbitMQ's quorum queues by their Go clients, at their leader; ZooKeeper by its asynchronous C client,
-    at all servers; PySyncObj, which writes nothing to disk, by callers inside the leader's process. nats-always is NATS
-    told to sync before it answers, which it does not as shipped; replog-direct is ours with [log] journal = false,
-    replog-tls is ours over TLS.
+    Every system runs with its default settings on the same disk, loaded by its native client over 16 connections. etcd,
+    NATS JetStream and RabbitMQ quorum queues use Go clients connected to the leader. ZooKeeper uses its asynchronous C
+    client connected to all servers. PySyncObj writes nothing to disk and is called inside the leader's process.
 
-    Parameters
-    ----------
-    peers
-        replog-direct, replog-tls, etcd, etcd35, zookeeper, nats-always, nats, rabbitmq, pysyncobj;
-        bench/peers/install.sh installs them, and one that is not there is said to be missing.
-    clients
-        Puts under way, each waited for by a caller of its own.
-    connections
-        Client objects of ours that the callers share; the peers have 16.
-    value_bytes
-        Size of a value.
-    replicas
-        Size of each cluster.
-    kills
-        How often each leader is killed to measure the gap; 0 leaves that out.
-    instances
-        How many times all clusters are started anew. The rounds are divided among the instances.
+    nats-always is NATS configured to fsync before it replies, which is not its default. replog-direct is replog with
+    [log] journal = false. replog-tls is replog over TLS.
+
+    Example: `python -m bench compare --peers etcd --clients 1,64`
+
+    Args:
+        peers: Systems to compare with: replog-direct, replog-tls, etcd, etcd35, zookeeper, nats-always, nats,
+            rabbitmq, pysyncobj. bench/peers/install.sh installs them; any that is absent is reported as missing.
+        clients: Numbers of concurrent callers, each with one put in flight.
+        connections: Numbers of replog client connections that the callers share; other systems use 16.
+        value_bytes: Size of each value in bytes.
+        replicas: Number of servers in each cluster.
+        kills: Number of times each system's leader is killed to measure failover time; 0 skips this.
+        instances: Number of times all clusters are recreated. The rounds are divided among the instances.
     """
-    there = contestants(peers)
-    for name, reason in there.missing.items():
+    selected = contestants(peers)
+    for name, reason in selected.missing.items():
         note(f"missing: {name}: {reason}")
     base = LoadPlan(value_bytes=value_bytes, seconds=options.seconds, warmup_s=options.warmup)
-    cells = [cell for system in there.present for cell in _cells(system, base, clients, connections, replicas)]
+    cells = [cell for system in selected.present for cell in _cells(system, base, clients, connections, replicas)]
     groups = [[cell for cell in cells if cell.plan.outstanding == count] for count in clients]
     with options.data_folder() as folder:
         outcome = trio.run(
@@ -101,7 +96,7 @@ def compare(
             for name, about in described(cells).items()
         }
         rest = 0 if INTERRUPTED in outcome.failures else kills
-        strikes, failures = trio.run(_kill_leaders, there.present, base, folder, rest)
+        strikes, failures = trio.run(_kill_leaders, selected.present, base, folder, rest)
         failures = [*outcome.failures, *failures]
         with result_file(
             "compare",
@@ -111,7 +106,7 @@ def compare(
                 value_bytes=value_bytes,
                 replicas=replicas,
                 kills=kills,
-                missing=there.missing,
+                missing=selected.missing,
                 instances=instances,
                 ramp_s=RAMP_S,
                 confidence=intervals.CONFIDENCE,
@@ -123,9 +118,9 @@ def compare(
             failures=failures,
         ):
             if options.as_json:
-                _print_lines(outcome, strikes, systems, there.missing)
+                _print_lines(outcome, strikes, systems, selected.missing)
             else:
-                _show(outcome, strikes, there.present, there.missing)
+                _show(outcome, strikes, selected.present, selected.missing)
     return exit_code(failures)
 
 
@@ -139,7 +134,7 @@ def _cells(
 
 
 def _connections(system: System, outstanding: int, connections: Sequence[int]) -> list[int]:
-    """Of ours all that are asked for and that the callers can fill; a caller alone has one connection anyway."""
+    """Return the connection counts to measure for a system. There are never more connections than callers."""
     match system:
         case Replog():
             return [count for count in connections if count <= outstanding] or [outstanding]
@@ -175,7 +170,7 @@ def _print_lines(
 
 @attrs.frozen
 class _Gap:
-    """The median of a system's gaps; where it is not over it was longer, and the window closed first."""
+    """A system's median failover time. If ``is_over`` is false, the outage was cut short: ``ms`` is a lower bound."""
 
     ms: float
     is_over: bool
@@ -185,7 +180,7 @@ class _Gap:
 
 
 def _gaps(strikes: list[Strike]) -> dict[str, _Gap]:
-    """Those that are not over are the longest, so a few of them leave the median as it is."""
+    """Return each system's median failover time. The median is exact if fewer than half the outages were cut short."""
     return {row["system"]: _Gap(row["gap_ms"], 2 * row["not_over"] < row["strikes"]) for row in gap_rows(strikes)}
 
 
@@ -225,12 +220,14 @@ def _print_systems(systems: Sequence[System], gaps: dict[str, _Gap], missing: di
     print_table(table)
 
 
-def _ratios(series: Series, everybody: Sequence[Series]) -> dict[str, Any]:
-    """How ours stands to it, of the row with as many clients and the most connections: a peer has as many.
+def _ratios(series: Series, all_series: Sequence[Series]) -> dict[str, Any]:
+    """Return the ratios of replog to ``series``, using the replog row with the same concurrency and most connections.
 
-    Ours with one connection may be faster; that is another promise, and the table has both.
+    That row matches the other systems' connection count. replog may be faster over one connection, but that is a
+    different
+    workload, and the table shows both.
     """
-    rows = [each for each in everybody if each.system == Replog.name and _is_pair(each, series)]
+    rows = [each for each in all_series if each.system == Replog.name and _is_pair(each, series)]
     if not rows:
         return {}
     ours = max(rows, key=lambda each: each.plan.connections)
@@ -250,14 +247,14 @@ def _stored_ratios(ours: Series, theirs: Series) -> dict[str, Any]:
     return names | _ratio_fields(ours, theirs)
 
 
-def _comparisons(everybody: Sequence[Series]) -> list[tuple[Series, Series]]:
-    """Pair each row of ours with each peer, since 1 and 16 connections are different loads."""
-    peers = sorted((each for each in everybody if each.system != Replog.name), key=_order)
-    return [(ours, theirs) for theirs in peers for ours in everybody if _is_pair(ours, theirs)]
+def _comparisons(all_series: Sequence[Series]) -> list[tuple[Series, Series]]:
+    """Pair each replog row with each comparable row, since 1 and 16 connections are different workloads."""
+    peers = sorted((each for each in all_series if each.system != Replog.name), key=_order)
+    return [(ours, theirs) for theirs in peers for ours in all_series if _is_pair(ours, theirs)]
 
 
 def _is_pair(ours: Series, theirs: Series) -> bool:
-    """Two of ours stand beside each other where they have the same connections."""
+    """Return whether two rows are comparable: same concurrency and, for two replog variants, same connection count."""
     if ours.system not in OURS or ours.plan.outstanding != theirs.plan.outstanding or ours.system == theirs.system:
         return False
     return theirs.system not in OURS or ours.plan.connections == theirs.plan.connections

@@ -1,4 +1,4 @@
-"""``bench cost``: what a slot, a client's frame and a command cost, each for itself."""
+"""``bench cost``: estimate the CPU cost per log slot, per client frame and per command."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ _KINDS: tuple[tuple[str, int, int, int], ...] = (
     ("put", 1024, 16, 1),
     ("submit_many", 4, 1, 256),
 )
-"""Work, callers, connections, commands a call: together they set slots and frames apart."""
+"""The workloads, as (operation, callers, connections, commands per call). They vary slot and frame batching."""
 _ROWS_MIN = 5
-_LOOKS = 2
+_SAMPLES = 2
 _ENDS_EARLY_S = 0.2
-"""The second look at the counters is taken before the window closes."""
+"""Seconds before the end of a measurement at which the leader's counters are sampled for the second time."""
 
 
 @with_own_defaults
@@ -51,17 +51,16 @@ def cost(
     replicas: Count = 3,
     options: RunOptions = RunOptions(seconds=4.0),  # noqa: B008 - frozen
 ) -> int:
-    """Measure ten loads and find the three prices that explain what a command costs in each of them.
+    """Measure ten workloads and fit the CPU cost per log slot, per client frame and per command.
 
-    A slot's price is paid once for all commands in it, a frame's once for all that a client sent together. How many
-    there were is counted by the leader. Read the prices beside the column MODEL: they are worth as much as it agrees.
+    The commands in a slot share the slot's cost, and the commands that a client sends together share the frame's cost.
+    The leader's counters give the batch sizes. Trust the fit only as far as the MODEL column matches the measured CPU.
 
-    Parameters
-    ----------
-    value_bytes
-        Size of a value.
-    replicas
-        Size of the cluster.
+    Example: `python -m bench cost --rounds 3`
+
+    Args:
+        value_bytes: Size of each value in bytes.
+        replicas: Number of replicas in the cluster.
     """
     failures: list[str] = []
     with options.data_folder() as folder:
@@ -100,7 +99,7 @@ def _load(row: dict[str, Any]) -> Load:
 async def _measure_all(
     value_bytes: int, replicas: int, options: RunOptions, folder: Path, step: Step, failures: list[str]
 ) -> list[dict[str, Any]]:
-    """Medians over the rounds, a row for each kind of load."""
+    """Measure every workload in each round, and return one row of medians per workload."""
     found: defaultdict[tuple[str, int, int, int], list[dict[str, Any]]] = defaultdict(list)
     with keep_found(found, failures):
         async with Replog().running(folder, [LOOPBACK] * replicas) as cluster:
@@ -116,7 +115,7 @@ async def _measure_all(
                     found[kind].append(row)
     rows = [_median(kind, found[kind]) for kind in _KINDS if kind in found]
     if len(rows) < _ROWS_MIN:
-        raise ChildFailed(f"{len(rows)} of {len(_KINDS)} loads gave a result, too few to take a cost apart.")
+        raise ChildFailed(f"{len(rows)} of {len(_KINDS)} loads gave a result, but the cost model needs {_ROWS_MIN}.")
     return rows
 
 
@@ -135,13 +134,13 @@ async def _measure(
     )
     counted: list[dict[str, int]] = []
 
-    async def look_twice() -> None:
+    async def sample_twice() -> None:
         counted.append(await _leaders_counters(cluster))
         await trio.sleep(max(0.0, plan.seconds - _ENDS_EARLY_S))
         counted.append(await _leaders_counters(cluster))
 
-    measured = await cluster.measure(plan, during=look_twice)
-    if len(counted) < _LOOKS:
+    measured = await cluster.measure(plan, during=sample_twice)
+    if len(counted) < _SAMPLES:
         raise ChildFailed("the leader did not answer twice within the window; give more --seconds.")
     first, last = counted
     commands = last["commands_applied"] - first["commands_applied"]
@@ -160,7 +159,7 @@ async def _leaders_counters(cluster: ReplogCluster) -> dict[str, int]:
         status = await ask_status(endpoint)
         if status.role == "leader":
             return status.counters
-    raise replog.Unavailable("no replica leads, so nothing is counted")
+    raise replog.Unavailable("cannot read the leader's counters: the cluster has no leader")
 
 
 def _median(kind: tuple[str, int, int, int], rows: list[dict[str, Any]]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""``bench failover``: how long clients wait when the leader is killed, hangs, or is cut off."""
+"""``bench failover``: measure how long clients wait when the leader is killed, suspended or partitioned."""
 
 from __future__ import annotations
 
@@ -26,26 +26,22 @@ def failover(
     value_bytes: ValueBytes = 175,
     options: RunOptions = RunOptions(seconds=4.0),  # noqa: B008 - frozen
 ) -> int:
-    """Hit the leader under load and find the longest time in which no caller was answered.
+    """Fail the leader under load and measure the longest time in which no client gets a reply.
 
-    Each strike has a fresh cluster. A window is longer than --seconds where a system needs longer to notice.
+    Each trial uses a new cluster. A trial lasts longer than --seconds if the system needs longer to detect the fault.
 
-    Parameters
-    ----------
-    faults
-        kill (kill -9), stop (SIGSTOP), partition (the leader's network cable pulled; needs root).
-    peers
-        Systems to hit as well: etcd, etcd35, zookeeper, nats-always, nats, rabbitmq, pysyncobj.
-    clients
-        Commands under way.
-    connections
-        Client objects that share them.
-    value_bytes
-        Size of a value.
+    Example: `python -m bench failover --faults kill,stop --rounds 3`
+
+    Args:
+        faults: Faults to inject: kill (SIGKILL), stop (SIGSTOP), partition (network link down; needs root).
+        peers: Other systems to measure: etcd, etcd35, zookeeper, nats-always, nats, rabbitmq, pysyncobj.
+        clients: Number of commands in flight.
+        connections: Number of client connections that carry the commands.
+        value_bytes: Size of each value in bytes.
     """
     kinds = _kinds(faults)
-    there = contestants(peers)
-    for name, reason in there.missing.items():
+    selected = contestants(peers)
+    for name, reason in selected.missing.items():
         note(f"missing: {name}: {reason}")
     plan = LoadPlan(
         outstanding=clients,
@@ -54,11 +50,11 @@ def failover(
         seconds=options.seconds,
         warmup_s=options.warmup,
     )
-    steps = len(there.present) * len(kinds) * options.rounds
+    steps = len(selected.present) * len(kinds) * options.rounds
     with options.data_folder() as folder:
         with progress("failover", steps) as step:
             strikes, failures = trio.run(
-                lambda: strike_in_rounds(there.present, kinds, plan, folder, rounds=options.rounds, step=step)
+                lambda: strike_in_rounds(selected.present, kinds, plan, folder, rounds=options.rounds, step=step)
             )
         with result_file(
             "failover",
@@ -66,7 +62,7 @@ def failover(
             data=folder,
             settings=options.settings(clients=clients, connections=connections, value_bytes=value_bytes),
             facts=[each.as_json() for each in strikes],
-            systems={each.name: each.about() for each in there.present},
+            systems={each.name: each.about() for each in selected.present},
             failures=failures,
         ):
             show_gaps(strikes, is_json=options.as_json)
@@ -74,10 +70,10 @@ def failover(
 
 
 def _kinds(names: Names) -> list[FaultKind]:
-    """The faults that can be made here; those that can't are said to be missing."""
+    """Return the requested faults that this machine can inject, and report the others as missing."""
     unknown = [name for name in names if name not in FAULT_KINDS]
     if unknown:
-        raise BenchError(f"{', '.join(unknown)}: no such fault; there are {', '.join(FAULT_KINDS)}.")
+        raise BenchError(f"{', '.join(unknown)}: no such fault; choose from {', '.join(FAULT_KINDS)}.")
     kinds = [kind for kind in FAULT_KINDS if kind in names]
     for kind in list(kinds):
         if reason := missing_fault(kind):
@@ -87,12 +83,12 @@ def _kinds(names: Names) -> list[FaultKind]:
 
 
 def show_gaps(strikes: list[Strike], *, is_json: bool) -> None:
-    """A row a system and fault, and a remark if answers did not come back in time."""
+    """Print one row per system and fault, and warn about outages that outlasted the measurement."""
     rows = gap_rows(strikes)
     print_facts(rows, is_json=is_json)
     for row in rows:
         if row["not_over"]:
             note(
-                f"{row['system']}, {row['fault']}: in {row['not_over']} of {row['strikes']} strikes no answer came "
-                "before the window closed; the gap is longer than said. Give more --seconds."
+                f"{row['system']}, {row['fault']}: in {row['not_over']} of {row['strikes']} trials the outage "
+                "outlasted the measurement, so the reported gap is a lower bound. Increase --seconds."
             )

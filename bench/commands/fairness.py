@@ -1,4 +1,4 @@
-"""``bench fairness``: what one client is left with while another one asks for far more than there is."""
+"""``bench fairness``: measure a light client's latency while another client overloads the leader."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _STATUS_S_MAX = 30.0
 
 @attrs.frozen
 class _Window:
-    """What the client had, and what the one that floods had applied a second meanwhile."""
+    """One measurement of the light client, with the commands per second that the leader applied during the flood."""
 
     client: str
     measured: Measurement
@@ -42,19 +42,18 @@ def fairness(
     tls: WithTls = False,
     options: RunOptions = RunOptions(rounds=3, seconds=5.0),  # noqa: B008 - frozen
 ) -> int:
-    """Time the commands of a client that asks for little, alone and while another one floods the leader.
+    """Measure a light client's latency, first alone and then while another client floods the leader.
 
-    With --tls both have names that are proved, and all connections of the one that floods share one part of the node.
-    Without, nobody knows that they are one client's: each is given as much as any other.
+    With --tls, certificates identify the clients, so all connections of the flooding client share one quota. Without
+    TLS
+    the node cannot tell that they belong to one client, and gives every connection an equal share.
 
-    Parameters
-    ----------
-    rate
-        Commands a second that it asks for.
-    links
-        Connections of the one that floods.
-    batch
-        Commands in each of its submissions.
+    Example: `python -m bench fairness --tls --links 8`
+
+    Args:
+        rate: Commands per second that the light client submits.
+        links: Number of connections that the flooding client opens.
+        batch: Number of commands in each submission of the flooding client.
     """
     plan = LoadPlan(
         outstanding=512, connections=1, rate_per_s=float(rate), warmup_s=options.warmup, seconds=options.seconds

@@ -1,4 +1,4 @@
-"""``bench handshakes``: what a TLS handshake costs a node, also one that leads to nothing, and what stays of it."""
+"""``bench handshakes``: measure a node's CPU time and memory growth for accepted and rejected TLS handshakes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from bench.run_options import Count, RunOptions
 from bench.systems import LOOPBACK
 
 _ROUND = 1_000
-"""Handshakes between two looks at the node."""
+"""The number of handshakes between two samples of the node's CPU time and memory."""
 _DEADLINE_S = 10.0
 
 
@@ -31,12 +31,13 @@ def handshakes(
     count: Count = 10_000,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Count a node's CPU time for a handshake, and its memory, while strangers without a certificate come and go.
+    """Measure a node's CPU time per TLS handshake, and its memory while it rejects clients without a certificate.
 
-    Parameters
-    ----------
-    count
-        Strangers. As many clients with a certificate come before them, up to a thousand, each with one question.
+    Example: `python -m bench handshakes --count 2000`
+
+    Args:
+        count: Number of connections without a certificate. The same number of authenticated clients, up to 1,000,
+            first make one status request each.
     """
     facts: list[dict[str, Any]] = []
     failures: list[str] = []
@@ -61,22 +62,22 @@ async def _measure(folder: Path, count: int, step: Any, facts: list[dict[str, An
         name = await cluster.leader()
         endpoint, pid = cluster.endpoint(name), cluster.servers[name]
         step("clients with a certificate")
-        facts.append(await _one_row("accepted", pid, min(count, _ROUND), lambda: _ask(cluster, endpoint)))
-        step("strangers without")
+        facts.append(await _one_row("accepted", pid, min(count, _ROUND), lambda: _get_status(cluster, endpoint)))
+        step("clients without a certificate")
         host, _, port = endpoint.rpartition(":")
-        context = _context_of_a_stranger()
+        context = _context_without_certificate()
 
-        async def knock() -> None:
-            await trio.to_thread.run_sync(_knock, host, int(port), context)
+        async def connect_rejected() -> None:
+            await trio.to_thread.run_sync(_connect_and_read, host, int(port), context)
 
         for _ in range(max(1, count // _ROUND)):
-            facts.append(await _one_row("refused", pid, min(count, _ROUND), knock))
+            facts.append(await _one_row("refused", pid, min(count, _ROUND), connect_rejected))
 
 
-async def _one_row(label: str, pid: int, count: int, meet: Any) -> dict[str, Any]:
+async def _one_row(label: str, pid: int, count: int, connect: Any) -> dict[str, Any]:
     before_s = cpu_s(pid)
     for _ in range(count):
-        await meet()
+        await connect()
     return {
         "handshakes": label,
         "count": count,
@@ -85,21 +86,21 @@ async def _one_row(label: str, pid: int, count: int, meet: Any) -> dict[str, Any
     }
 
 
-async def _ask(cluster: ReplogCluster, endpoint: str) -> None:
+async def _get_status(cluster: ReplogCluster, endpoint: str) -> None:
     await replog.ask_status(endpoint, timeout=_DEADLINE_S, tls=cluster.tls)
 
 
-def _context_of_a_stranger() -> ssl.SSLContext:
+def _context_without_certificate() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
-def _knock(host: str, port: int, context: ssl.SSLContext) -> None:
-    """With TLS 1.3 a client learns only when it reads that it was refused."""
+def _connect_and_read(host: str, port: int, context: ssl.SSLContext) -> None:
+    """Connect and read one byte, because a TLS 1.3 client learns of its rejection only when it reads."""
     with (
         suppress(OSError),
         socket.create_connection((host, port), _DEADLINE_S) as sock,
-        context.wrap_socket(sock) as stranger,
+        context.wrap_socket(sock) as tls_socket,
     ):
-        stranger.recv(1)
+        tls_socket.recv(1)

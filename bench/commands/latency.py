@@ -1,4 +1,4 @@
-"""``bench latency``: how long a command takes when they arrive at a given rate, whatever happens."""
+"""``bench latency``: measure command latency under open-loop load at fixed arrival rates."""
 
 from __future__ import annotations
 
@@ -21,23 +21,19 @@ def latency(
     tls: WithTls = False,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Submit at fixed rates and time each command from the moment it was due (no coordinated omission).
+    """Submit at fixed rates and time each command from its scheduled start (no coordinated omission).
 
-    Commands that were due and could not even begin when the window closed count as errors: a rate with many of them
-    is above what the cluster can do.
+    Commands that were due but not yet sent when the measurement ended count as errors. Many errors mean that the rate
+    exceeds the cluster's capacity.
 
-    Parameters
-    ----------
-    rates
-        Commands a second.
-    connections
-        Client objects that share them.
-    outstanding_max
-        Commands that may be under way at once.
-    value_bytes
-        Size of a value.
-    replicas
-        Size of the cluster.
+    Example: `python -m bench latency --rates 1000,5000`
+
+    Args:
+        rates: Arrival rates to measure, in commands per second.
+        connections: Number of client connections that carry the commands.
+        outstanding_max: Maximum number of commands in flight.
+        value_bytes: Size of each value in bytes.
+        replicas: Number of replicas in the cluster.
     """
     setup = Setup(ours(tls=tls), replicas)
     cells = [

@@ -1,4 +1,4 @@
-"""``bench members``: what clients notice when the members of their cluster change."""
+"""``bench members``: measure how membership changes affect clients."""
 
 from __future__ import annotations
 
@@ -34,22 +34,19 @@ def members(
     connections: Count = 16,
     options: RunOptions = RunOptions(rounds=1, seconds=60.0),  # noqa: B008 - frozen
 ) -> int:
-    """Change the members under load: the pause of a change, and a dead node replaced in a shop with many orders.
+    """Measure the pause caused by a membership change, and the replacement of a dead node, both under load.
 
-    --seconds is the window in which the node is replaced; --rounds means nothing here.
+    The replacement must finish within --seconds. --rounds is ignored.
 
-    Parameters
-    ----------
-    changes
-        How many; in each a learner takes the place of one of three voters, whichever it is. 0: none.
-    orders
-        How many the shop has whose node is replaced; filling it takes minutes. 0: none is replaced.
-    kept
-        Folder that keeps the filled shop for the next time with as many orders.
-    clients
-        Commands under way.
-    connections
-        Client objects that share them.
+    Example: `python -m bench members --changes 10 --orders 0`
+
+    Args:
+        changes: Number of changes, each of which swaps a learner for one of three voters; 0 skips them.
+        orders: Number of orders to load into the example shop before replacing a node, which can take minutes;
+            0 skips the replacement.
+        kept: Directory that caches the filled shop for later runs with the same --orders.
+        clients: Number of commands in flight.
+        connections: Number of client connections that carry the commands.
     """
     plan = LoadPlan(outstanding=clients, connections=connections, warmup_s=options.warmup, seconds=options.seconds)
     facts: list[dict[str, Any]] = []

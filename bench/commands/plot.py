@@ -1,4 +1,4 @@
-"""``bench plot``: the newest results as pictures."""
+"""``bench plot``: draw charts from benchmark result files."""
 
 from __future__ import annotations
 
@@ -18,18 +18,15 @@ def plot(
     figures: Path | None = None,
     json: bool = False,
 ) -> None:
-    """Draw result files as SVG and PNG, each for light and for dark pages, with the machine in the caption.
+    """Draw result files as SVG and PNG charts, in light and dark themes, with the machine in the caption.
 
-    Parameters
-    ----------
-    files
-        Result files to draw; the newest of each measurement in --results if left out.
-    results
-        Folder of result files.
-    figures
-        Folder for the pictures; `figures` in --results if left out.
-    json
-        Print one JSON object with the paths.
+    Example: `python -m bench plot --figures charts`
+
+    Args:
+        files: Result files to draw; defaults to the newest file of each benchmark in --results.
+        results: Directory that holds the result files.
+        figures: Directory for the charts; defaults to `figures` in --results.
+        json: Print the charts' paths as one JSON object.
     """
     from bench.report.charts import comparison, endurance, faults, growth
     from bench.report.charts.style import save
@@ -50,10 +47,10 @@ def plot(
             paths += save(chart, figures or results / "figures")
     if not paths:
         place = ", ".join(map(str, files)) or results
-        raise BenchError(f"nothing to draw in {place}; measure first: {', '.join(_DRAWN)} give pictures.")
+        raise BenchError(f"nothing to draw in {place}; first run one of these benchmarks: {', '.join(_DRAWN)}.")
     for name in _DRAWN:
         if name not in {content["command"] for content in contents}:
-            note(f"no result of `{name}`, so no picture of it")
+            note(f"no result of `{name}`, so its charts are skipped")
     if json:
         print_json({"figures": [str(path) for path in paths]})
     else:

@@ -1,4 +1,4 @@
-"""``bench reads``: how many reads a second, and how stale they may be for it."""
+"""``bench reads``: measure read throughput and latency at each consistency level."""
 
 from __future__ import annotations
 
@@ -25,18 +25,15 @@ def reads(
     replicas: Count = 3,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Read linearizably, read whatever a node has, and mix reads with writes.
+    """Measure linearizable reads, stale reads, and a mix of reads and writes.
 
-    Parameters
-    ----------
-    clients
-        Reads under way, each waited for by a caller of its own.
-    connections
-        Client objects that the callers share.
-    value_bytes
-        Size of a value.
-    replicas
-        Size of the cluster.
+    Example: `python -m bench reads --clients 64`
+
+    Args:
+        clients: Numbers of concurrent callers, each with one request in flight.
+        connections: Number of client connections that the callers share.
+        value_bytes: Size of each value in bytes.
+        replicas: Number of replicas in the cluster.
     """
     setup = Setup(Replog(), replicas)
     cells = [

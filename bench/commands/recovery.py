@@ -1,4 +1,4 @@
-"""``bench recovery``: how long until a replica that was away is back, against what it has to make up for."""
+"""``bench recovery``: measure how a replica's recovery time depends on the amount of data."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _COMPACTED_S_MAX = 60.0
 _SMALL_TAIL = 1
 _FULL_LOG_KEYS = 1_000
 _LAST_COMMANDS = 10_000
-"""Before each kill with a full log, so that its journal is not empty."""
+"""Commands submitted before each repeated ``full_log`` kill, so that the write-ahead journal is not empty."""
 
 
 @attrs.frozen(kw_only=True)
@@ -49,11 +49,11 @@ class _Task:
     value_bytes: int
     round: int
     returns: int = 1
-    """Of one replica in one cluster."""
+    """The number of times the same replica is restarted in one cluster."""
 
     @property
     def is_away(self) -> bool:
-        """Whether the replica misses the commands."""
+        """Whether the replica is down while the commands are submitted."""
         return self.kind in ("catch_up", "state_transfer")
 
 
@@ -65,25 +65,22 @@ def recovery(
     value_bytes: ValueBytes = 175,
     options: RunOptions = RunOptions(rounds=3),  # noqa: B008 - frozen
 ) -> int:
-    """Stop a follower, start it again, and time it until it has applied everything the leader has.
+    """Stop a follower, restart it, and measure the time until it has caught up with the leader.
 
-    The time begins when the process is started and so has Python's own start in it, about 0.3 s. --seconds and
-    --warmup mean nothing here.
+    The time includes Python's start-up, about 0.3 s. --seconds and --warmup are ignored.
 
-    Parameters
-    ----------
-    kinds
-        restart (after SIGTERM), crash (after kill -9), catch_up (from the log), state_transfer (of the whole state,
-        since the log it missed is compacted), full_log (after kill -9, with as much log as is ever kept and a small
-        state, whatever --sizes says; some minutes, and 4 GB of the disk).
-    sizes
-        Commands that ran, each on a key of its own; what the replica holds, or what it missed.
-    value_bytes
-        Size of a value.
+    Example: `python -m bench recovery --kinds crash,catch_up --sizes 10000`
+
+    Args:
+        kinds: Scenarios to run: restart (after SIGTERM), crash (after SIGKILL), catch_up (from the log),
+            state_transfer (from a snapshot, because the log was compacted), full_log (after SIGKILL, with the
+            largest retained log and a small state; ignores --sizes, takes minutes and needs 4 GB of disk).
+        sizes: Numbers of commands that the replica holds or has missed; each writes a different key.
+        value_bytes: Size of each value in bytes.
     """
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
-        raise BenchError(f"{', '.join(unknown)}: no such kind; there are {', '.join(KINDS)}.")
+        raise BenchError(f"{', '.join(unknown)}: no such kind; choose from {', '.join(KINDS)}.")
     tasks = [
         _Task(kind=kind, commands=commands, value_bytes=value_bytes, round=number)
         for number in range(1, options.rounds + 1)
@@ -160,7 +157,7 @@ async def _leaders_status(cluster: replog.LocalCluster, leader: str) -> replog.N
 
 
 async def _wait_until_compacted(cluster: replog.LocalCluster, leader: str) -> None:
-    """Until no peer can give the replica all of the log it missed. Compaction follows the flushes of the state."""
+    """Wait until the leader has compacted the log that the replica missed. Compaction follows a state flush."""
     with trio.move_on_after(_COMPACTED_S_MAX):
         while True:
             status = await _leaders_status(cluster, leader)
@@ -191,7 +188,7 @@ async def _time_return(
 
 
 def _rows(facts: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Medians over rounds, one row a kind and size."""
+    """Return one row per scenario and size, with the medians over the rounds."""
     groups: dict[tuple[str, int], list[dict[str, Any]]] = {}
     for fact in facts:
         groups.setdefault((fact["kind"], fact["commands"]), []).append(fact)

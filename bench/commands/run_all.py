@@ -1,4 +1,4 @@
-"""``bench all``: every measurement one after the other, then the pictures."""
+"""``bench all``: run the standard benchmarks in sequence, then draw the charts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _SMOKE_REPLACING_SECONDS = 20.0
 _SMOKE_COST_SECONDS = 1.0
 _SMOKE_CODEC_SECONDS = 0.01
 _STEADY_SECONDS = 600.0
-"""Of the hour that it takes by itself."""
+"""The duration of the soak test within ``bench all``. ``bench steady`` alone runs for an hour."""
 
 
 def everything(
@@ -46,18 +46,16 @@ def everything(
     smoke: Annotated[bool, Parameter(negative=())] = False,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Run the measurements with their usual settings, about two hours and a half, and draw the results.
+    """Run the standard benchmarks with their default settings and draw the charts. Takes about 2.5 hours.
 
-    All but fairness, handshakes, backup and against, which are run by themselves.
+    fairness, handshakes, backup and against are not included; run them separately.
 
-    Parameters
-    ----------
-    peers
-        Systems to measure beside ours, those that are installed; none for ours alone.
-    figures
-        Folder for the pictures; beside the result files if left out.
-    smoke
-        Only see that everything works: tiny sizes, one short round. The figures mean nothing.
+    Example: `python -m bench all --peers none`
+
+    Args:
+        peers: Other systems to measure if they are installed; none measures only replog.
+        figures: Directory for the charts; defaults to `figures` in --results.
+        smoke: Only check that the benchmarks run, with tiny sizes and one short round. The figures are meaningless.
     """
     codes = []
     measurements = _smoke(peers, options) if smoke else _usual(peers, options)

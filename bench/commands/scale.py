@@ -1,4 +1,4 @@
-"""``bench scale``: does a command cost more when there is more of everything?"""
+"""``bench scale``: measure how the cost of a put changes as the log, sessions, state and cluster grow."""
 
 from __future__ import annotations
 
@@ -31,26 +31,20 @@ def scale(
     value_bytes: ValueBytes = 175,
     options: RunOptions = RunOptions(rounds=3),  # noqa: B008 - frozen
 ) -> int:
-    """Fill clusters to different sizes, then measure the same puts on all of them in turns.
+    """Fill clusters to different sizes, then measure the same put workload on each in turn.
 
-    The first row is a cluster of three as it starts: nothing in its log, no sessions, a thousand keys.
+    The first row is the baseline: a new three-replica cluster with an empty log, no sessions and 1,000 keys.
 
-    Parameters
-    ----------
-    log
-        Commands that ran before, over a thousand keys.
-    sessions
-        Open sessions of clients that are gone.
-    state
-        Keys in the state, all of which the puts then touch.
-    replicas
-        Sizes of the cluster.
-    clients
-        Puts under way.
-    connections
-        Client objects that share them.
-    value_bytes
-        Size of a value.
+    Example: `python -m bench scale --log 100000 --state 100000 --rounds 1`
+
+    Args:
+        log: Numbers of commands to submit beforehand, spread over 1,000 keys.
+        sessions: Numbers of open sessions left behind by disconnected clients.
+        state: Numbers of keys in the state; the measured puts use all of them.
+        replicas: Cluster sizes to measure.
+        clients: Number of puts in flight.
+        connections: Number of client connections that carry the puts.
+        value_bytes: Size of each value in bytes.
     """
     base = LoadPlan(
         outstanding=clients,

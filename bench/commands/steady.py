@@ -1,4 +1,4 @@
-"""``bench steady``: one load for an hour, a kill each minute. Is anything lost or doubled, and does anything grow?"""
+"""``bench steady``: a soak test that kills nodes and checks for lost or duplicated commands and resource leaks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ROWS = 12
 
 def _check_interval(_type: Any, seconds: float) -> None:
     if seconds != 0 and not 1 <= seconds < 86_400:
-        raise ValueError(f"{seconds} is no time between kills; write seconds from 1 on, or 0 for none.")
+        raise ValueError(f"the time between kills must be 0 (no kills) or from 1 to under 86400 s, not {seconds}.")
 
 
 def _check_minutes(_type: Any, minutes: float | None) -> None:
@@ -43,26 +43,22 @@ def steady(
     replicas: Count = 3,
     options: RunOptions = RunOptions(rounds=1, seconds=3600.0),  # noqa: B008 - frozen
 ) -> int:
-    """Keep callers counting for --seconds, kill a server now and then, and watch memory, files and leadership.
+    """Run a soak test: increment counters, kill nodes periodically, and track memory, file sizes and elections.
 
-    Every answer is checked: a counter that is lower than it must be has lost a command, one that is higher has done one
-    twice. At the end every counter is read, and the replicas' states are compared. The exit code is 1 if anything is
-    wrong. --rounds and --warmup mean nothing here.
+    Every reply is checked. A counter that is too low shows a lost command, and one that is too high shows a duplicate.
+    At the end, every counter is read and the replicas' states are compared. The exit code is 1 if a check fails.
+    --rounds
+    and --warmup are ignored.
 
-    Parameters
-    ----------
-    minutes
-        Duration of the run in minutes; overrides --seconds.
-    kill_every
-        Seconds between kills (kill -9) of the leader and of a follower in turns; 0 for none.
-    clients
-        Commands under way, each waited for by a caller of its own.
-    connections
-        Client objects that share them.
-    value_bytes
-        Bytes stored beside a counter.
-    replicas
-        Size of the cluster.
+    Example: `python -m bench steady --minutes 10 --kill-every 30`
+
+    Args:
+        minutes: Duration of the run in minutes; overrides --seconds.
+        kill_every: Seconds between SIGKILLs, which alternate between the leader and a follower; 0 disables them.
+        clients: Number of concurrent callers, each with one command in flight.
+        connections: Number of client connections that the callers share.
+        value_bytes: Bytes of padding stored with each counter.
+        replicas: Number of replicas in the cluster.
     """
     if minutes is not None:
         options = attrs.evolve(options, seconds=minutes * 60)
@@ -110,7 +106,7 @@ def _facts(run: Endurance) -> dict[str, Any]:
 
 def _show(run: Endurance) -> None:
     columns = ("AFTER", "ELECTIONS", "OWN MiB", "RSS MiB", "LOG MiB", "STATE MiB")
-    table = new_table(*columns, "LEADER", right=columns, title="Each column of sizes: the largest of the replicas")
+    table = new_table(*columns, "LEADER", right=columns, title="Sizes are the maximum over all replicas")
     every = math.ceil(len(run.samples) / _ROWS)
     for sample in run.samples[::every]:
         table.add_row(f"{sample.at_s:,.0f} s", number(sample.elections), *_sizes(sample), sample.leader or "nobody")
@@ -133,18 +129,18 @@ def _sizes(sample: Sample) -> list[str]:
 
 
 def _complaints(found: dict[str, Any]) -> list[str]:
-    """What makes the exit code 1, a sentence each."""
+    """Return one message for each failed check of the soak test."""
     complaints = []
     if found["lost"]:
-        complaints.append(f"{found['lost']} commands that were answered are not in their counters.")
+        complaints.append(f"{found['lost']} acknowledged commands are missing from their counters.")
     if found["doubled"]:
-        complaints.append(f"{found['doubled']} commands were done more than once.")
+        complaints.append(f"{found['doubled']} commands were applied more than once.")
     if found["unread"]:
         complaints.append(f"{found['unread']} counters could not be read at the end, so they are not checked.")
     if found["kills_failed"]:
-        complaints.append(f"after {found['kills_failed']} kills nobody led or the server did not come back in time.")
+        complaints.append(f"after {found['kills_failed']} kills, the election or the restart timed out.")
     if found["states_agree"] is False:
         complaints.append("the replicas' states differ at the same slot.")
-    if found["states_agree"] is None and found["unread"] is not None:  # None: it was interrupted before
+    if found["states_agree"] is None and found["unread"] is not None:  # unread is None after an interrupt
         complaints.append("the replicas did not come to the same slot, so their states are not compared.")
     return complaints

@@ -1,4 +1,4 @@
-"""``bench storage``: what durability costs on this disk."""
+"""``bench storage``: measure the cost of durable writes on this disk."""
 
 from __future__ import annotations
 
@@ -24,16 +24,15 @@ def storage(
     changed: Numbers = (1_000, 10_000, 100_000),
     options: RunOptions = RunOptions(rounds=3, seconds=2.0),  # noqa: B008 - frozen
 ) -> int:
-    """Commit to the log beside plain LMDB, hand commits to its thread beside a busy event loop, and flush a state.
+    """Measure log commits against plain LMDB, the writer thread's overhead under a busy event loop, and state flushes.
 
-    Records have 200 bytes. --warmup means nothing here.
+    Each record has 200 bytes. --warmup is ignored.
 
-    Parameters
-    ----------
-    records
-        Records in one commit.
-    changed
-        Keys of the state that changed since the last flush.
+    Example: `python -m bench storage --records 1,256 --data /var/tmp`
+
+    Args:
+        records: Numbers of records per commit.
+        changed: Numbers of keys modified between two state flushes.
     """
     steps = options.rounds * (len(records) * len(inside.STORES) + len(_hand_overs())) + len(changed)
     commits: list[dict[str, Any]] = []
@@ -67,7 +66,7 @@ def _commits(folder: Path, records: Numbers, options: RunOptions, step: Step) ->
 
 
 def _hand_overs() -> list[dict[str, Any]]:
-    """What is compared: each switch interval under a busy loop, then the writer without its thread."""
+    """Return the log writer configurations: each GIL switch interval with a busy loop, an idle loop, and no thread."""
     threaded = [
         {"switch_interval_s": interval, "is_threaded": True, "is_busy": True} for interval in _SWITCH_INTERVALS_S
     ]

@@ -1,4 +1,4 @@
-"""``bench throughput``: how many commands a second, with a fixed number of them under way."""
+"""``bench throughput``: measure commands per second under closed-loop load."""
 
 from __future__ import annotations
 
@@ -30,25 +30,20 @@ def throughput(
     tls: WithTls = False,
     options: RunOptions = RunOptions(),  # noqa: B008 - frozen
 ) -> int:
-    """Keep a fixed number of commands under way and count the answers.
+    """Measure commands per second with a fixed number of commands in flight.
 
-    Clients and connections are combined with each other; the other lists are varied one at a time from their first
-    entry, at 256 outstanding (or the largest number of clients, if that is smaller).
+    Every combination of --clients and --connections is measured. The other lists are varied one at a time, with their
+    first entry as the baseline, at 256 commands in flight (or the largest --clients, if that is smaller).
 
-    Parameters
-    ----------
-    clients
-        Commands under way, each waited for by a caller of its own.
-    connections
-        Client objects that the callers share.
-    value_bytes
-        Sizes of a value.
-    replicas
-        Sizes of the cluster.
-    batches
-        Commands in one `submit_many`, from 4 callers over one connection.
-    orders
-        Measure the shop's orders of three lines, too.
+    Example: `python -m bench throughput --clients 64 --replicas 3 --rounds 3`
+
+    Args:
+        clients: Numbers of concurrent callers, each with one command in flight.
+        connections: Numbers of client connections that the callers share.
+        value_bytes: Value sizes in bytes.
+        replicas: Cluster sizes to measure.
+        batches: Numbers of commands per `submit_many` call, made by 4 callers over one connection.
+        orders: Also measure three-line orders in the example shop.
     """
     base = LoadPlan(
         seconds=options.seconds,

@@ -1,1 +1,1 @@
-"""Load on a cluster: our own generator, what every generator is asked for, and what they report."""
+"""Load generation: replog's load generator, and the plan and report formats common to all generators."""

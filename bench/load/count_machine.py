@@ -1,4 +1,4 @@
-"""The state machine of the long run: counters, from which a command that was lost or done twice can be seen."""
+"""The soak test's state machine: one counter per caller, which reveals lost and duplicated commands."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ _EMPTY = bytes(_NUMBER.size)
 
 
 def encode_add(caller: int, padding: bytes) -> bytes:
-    """A command: add one to a caller's counter, and keep the padding beside it."""
+    """Encode a command that increments a caller's counter and stores ``padding`` with it."""
     return _NUMBER.pack(caller) + padding
 
 
 def key_of(caller: int) -> bytes:
-    """Where a caller's counter is."""
+    """Return the state key of a caller's counter."""
     return _NUMBER.pack(caller)
 
 
 def read_count(answer: bytes) -> int:
-    """The counter after a command, or as it is read."""
+    """Decode the counter value from a command's reply or a query result."""
     number: int = _NUMBER.unpack(answer)[0]
     return number
 
 
 class CountMachine(StateMachine):
-    """Counters by caller; a command answers with the counter it leaves, a query is a key and reads it."""
+    """Stores one counter per caller. A command increments a counter and returns it; a query reads a counter by key."""
 
     def apply(self, state: State, command: Command) -> bytes:
         key, padding = command.payload[: _NUMBER.size], command.payload[_NUMBER.size :]

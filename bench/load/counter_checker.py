@@ -1,4 +1,4 @@
-"""What a caller knows of its own counter, and so which answers show a command that was lost or done twice."""
+"""Check the counter values in a caller's replies for lost and duplicated commands."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import attrs
 
 @attrs.define
 class Ledger:
-    """One caller that has one command at a time.
+    """Tracks the expected counter value of one caller, which has one command in flight at a time.
 
-    Parameters
-    ----------
-    answered: commands that were answered.
-    unknown: commands whose caller was told that they may be done, now or later.
-    seen: the counter's highest value that an answer showed.
-    lost, doubled: commands that answers showed to be missing or to be too many, each counted once.
+    Attributes:
+        answered: The number of acknowledged commands.
+        unknown: The number of commands with an unknown outcome, which may have been applied or may be later.
+        seen: The counter value in the latest reply.
+        lost: The number of commands found to be lost, each counted once.
+        doubled: The number of commands found to be applied twice, each counted once.
     """
 
     answered: int = 0
@@ -24,19 +24,19 @@ class Ledger:
     doubled: int = 0
 
     def on_answer(self, count: int) -> None:
-        """A command was answered with the counter it left behind."""
+        """Record an acknowledged command, and check the counter value in its reply."""
         self.answered += 1
-        self._look(count, lowest=self.seen + 1)
+        self._check(count, lowest=self.seen + 1)
 
     def on_unknown(self) -> None:
-        """A command may have been done, or may still be."""
+        """Record a command whose outcome is unknown: it may have been applied, or may be applied later."""
         self.unknown += 1
 
     def on_read(self, count: int) -> None:
-        """The counter was read, after everything that was answered."""
-        self._look(count, lowest=self.seen)
+        """Check a counter value that was read after all acknowledged commands."""
+        self._check(count, lowest=self.seen)
 
-    def _look(self, count: int, *, lowest: int) -> None:
+    def _check(self, count: int, *, lowest: int) -> None:
         highest = self.answered + self.unknown + self.doubled - self.lost
         self.lost += max(0, lowest - count)
         self.doubled += max(0, count - highest)

@@ -1,10 +1,9 @@
-"""Load generator of the long run: callers that count, each of whose answers is checked.
+"""The soak test's load generator: each caller increments its own counter and checks every reply.
 
-    python -m bench.load.counter_generator --endpoints HOST:PORT,... --outstanding 1024 --connections 16 --seconds 3600 ...
+    python -m bench.load.counter_generator --endpoints HOST:PORT,... --outstanding 1024 --seconds 3600 ...
 
-One JSON line when it begins, one an interval with what was answered in it, and one ``result`` at the end, after every
-counter has been read. Unlike the other generators it keeps nothing of an answer beyond its interval: an hour of them
-would take gigabytes.
+It prints one JSON line at the start, one per reporting interval, and a ``result`` line after reading all counters.
+Unlike the other generators, it discards latency samples after each interval, because an hour of them takes gigabytes.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ FINAL_S_MAX = 60.0
 
 
 class _Interval:
-    """Answers since the last line."""
+    """Statistics of the replies received in one reporting interval."""
 
     def __init__(self, now: float) -> None:
         self.began = now
@@ -58,14 +57,14 @@ class _Interval:
         }
 
     def following(self, now: float) -> _Interval:
-        """The next one; a silence goes on over its beginning."""
+        """Start the next reporting interval. A gap between replies carries over into it."""
         new = _Interval(now)
         new.last_at = self.last_at
         return new
 
 
 class Run:
-    """All callers of one run."""
+    """The callers and statistics of one soak test run."""
 
     def __init__(self, plan: LoadPlan, every_s: float) -> None:
         self._plan = plan
@@ -75,7 +74,7 @@ class Run:
         self._is_over = False
 
     async def run(self, endpoints: list[str]) -> None:
-        """Connect, count until the time is over, let everybody's last command end, and read every counter."""
+        """Increment the counters for the planned time, wait for the commands in flight, then verify every counter."""
         async with AsyncExitStack() as stack:
             connections = min(self._plan.connections, self._plan.outstanding)
             clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(connections)]
@@ -83,7 +82,7 @@ class Run:
             self._interval = _Interval(began)
             async with trio.open_nursery() as nursery:
                 for number, ledger in enumerate(self._ledgers):
-                    nursery.start_soon(self._call_again_and_again, clients[number % connections], number, ledger)
+                    nursery.start_soon(self._run_caller, clients[number % connections], number, ledger)
                 gc.freeze()
                 emit({"event": "began"})
                 await self._report_until(began)
@@ -91,7 +90,7 @@ class Run:
             unread = await self._read_all(clients[0])
         emit({"event": "result", **self._sums(), "unread": unread})
 
-    async def _call_again_and_again(self, client: replog.Client, number: int, ledger: Ledger) -> None:
+    async def _run_caller(self, client: replog.Client, number: int, ledger: Ledger) -> None:
         payload, clock = encode_add(number, b"v" * self._plan.value_bytes), time.perf_counter
         while not self._is_over:
             started = clock()
@@ -99,7 +98,7 @@ class Run:
                 receipt = await client.submit(payload, timeout=self._plan.deadline_s)
             except (replog.OutcomeUnknown, replog.SessionExpired):
                 ledger.on_unknown()
-            except replog.ReplogError:  # definitely not done
+            except replog.ReplogError:  # the command was definitely not applied
                 self._interval.failed += 1
                 await trio.sleep(_FAILURE_PAUSE_S)
             else:
@@ -116,7 +115,7 @@ class Run:
             self._interval = self._interval.following(now)
 
     async def _read_all(self, client: replog.Client) -> int:
-        """Every counter against its ledger; returns how many could not be read."""
+        """Read and verify every counter. Return the number of counters that could not be read."""
         unread = 0
         for number, ledger in enumerate(self._ledgers):
             try:

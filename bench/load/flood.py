@@ -1,8 +1,8 @@
-"""A client that means harm: it submits as fast as sockets take it, whatever it is answered. A process of its own.
+"""A load generator that overloads a node: it submits as fast as its sockets allow and ignores backpressure.
 
     python -m bench.load.flood --endpoint HOST:PORT --links 4 --batch 256 [--authority DIR]
 
-A client of the library would wait for answers and pause where it is refused; so this one speaks for itself.
+It speaks the wire protocol directly, because ``replog.Client`` would wait for replies and back off when refused.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _DIAL_S_MAX = 5.0
 
 
 class Flood:
-    """One link and one session."""
+    """Floods a node with commands over one connection and one session."""
 
     def __init__(self, link: Link, batch: int) -> None:
         self._link = link
@@ -43,11 +43,11 @@ class Flood:
         self._next = 1
 
     async def run(self) -> None:
-        """Until the node closes the link."""
+        """Open a session and submit commands until the node closes the connection."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._link.drain_forever)
             self._submit(msgspec.msgpack.encode(OpenSession(self._key)))
-            nursery.start_soon(self._hear)
+            nursery.start_soon(self._receive_forever)
             await self._opened.wait()
             while not self._link.is_closed:
                 first, self._next = self._next, self._next + len(self._payloads)
@@ -59,7 +59,7 @@ class Flood:
     def _submit(self, submission: bytes) -> None:
         self._link.write(encode_frame(Kind.CLIENT, [Submit(self._session, submission, self._secret)]))
 
-    async def _hear(self) -> None:
+    async def _receive_forever(self) -> None:
         while True:
             for _, payload in await self._link.receive():
                 for message in decode_payload(Kind.NODE, payload, list):
@@ -89,7 +89,7 @@ if __name__ == "__main__":
     parser.add_argument("--endpoint", required=True)
     parser.add_argument("--links", type=int, default=4)
     parser.add_argument("--batch", type=int, default=256)
-    parser.add_argument("--authority", type=Path, help="of the cluster's certificates; one for client/flood is made")
+    parser.add_argument("--authority", type=Path, help="directory of the CA that issues the client/flood certificate")
     words = parser.parse_args()
     folder = making()(words.authority).issue("client", "flood") if words.authority else None
     trio.run(_flood, words.endpoint, words.links, words.batch, folder)

@@ -1,8 +1,8 @@
-"""Load generator for replog: a process of its own, callers as trio tasks.
+"""The load generator for replog. It runs as a separate process, with one trio task per caller.
 
     python -m bench.load.generator --endpoints HOST:PORT,... --outstanding 256 --connections 16 --seconds 6 ...
 
-Speaks the protocol of all load generators (``window``), and with ``--slices`` that of ``slices``.
+It reports in the JSON-lines protocol of ``bench.load.window``, or with ``--slices`` in that of ``bench.load.slices``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _FAILURE_PAUSE_S = 0.002
 
 
 async def run_load(endpoints: list[str], plan: LoadPlan) -> None:
-    """Connect, prepare, and keep the callers going until the window has been reported."""
+    """Connect, load the initial data, and run the callers. Exit the process once the result has been printed."""
     log = AnswerLog(plan, operations_per_answer=plan.batch if plan.work == "submit_many" else 1)
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(plan.connections)]
@@ -40,17 +40,18 @@ async def run_load(endpoints: list[str], plan: LoadPlan) -> None:
                 _start_open_loop(nursery, calls, plan, log)
             else:
                 for call in calls:
-                    nursery.start_soon(_call_again_and_again, call, log)
-            gc.freeze()  # no collection need walk what is here for good; the generators in Go and C have none of that
+                    nursery.start_soon(_run_closed_loop_caller, call, log)
+            # exclude long-lived objects from garbage collection, to be fair against the Go and C generators
+            gc.freeze()
             log.start(time.perf_counter())
             while not log.turn(time.perf_counter()):  # noqa: ASYNC110 - the clock is what is waited for
                 await trio.sleep(_WINDOW_CHECK_S)
-            # The result is out: closing sessions politely would only keep whoever waits for this process.
+            # The result is printed. Closing the sessions cleanly would only delay the parent process.
             os._exit(0)
 
 
-async def _call_again_and_again(call: Call, log: AnswerLog) -> None:
-    """One caller of a closed loop: the next operation begins when the last one is answered."""
+async def _run_closed_loop_caller(call: Call, log: AnswerLog) -> None:
+    """Run one closed-loop caller, which starts its next operation as soon as the previous one completes."""
     clock = time.perf_counter
     while True:
         started = clock()
@@ -78,7 +79,7 @@ async def run_slices(endpoints: list[str], plan: LoadPlan) -> None:
 
 
 class _Slice:
-    """One slice of a closed loop."""
+    """One short burst of closed-loop load, with its ramp-up and its measurement window."""
 
     def __init__(self, plan: LoadPlan) -> None:
         self._plan = plan
@@ -123,7 +124,7 @@ def _start_open_loop(nursery: trio.Nursery, calls: list[Call], plan: LoadPlan, l
 
 
 async def _call_when_due(call: Call, pacer: Pacer, log: AnswerLog) -> None:
-    """One caller of an open loop: a latency counts from when the operation was due, not from when it was sent."""
+    """Run one open-loop caller. Latency is measured from an operation's scheduled time, not from when it was sent."""
     clock = time.perf_counter
     while True:
         due = await pacer.take()

@@ -1,7 +1,7 @@
-"""Latencies as all load generators report them, and the percentiles of them.
+"""Latency histograms in the format that all load generators report, and their percentiles.
 
-A generator reports pairs (microseconds, times) whose first numbers are rounded to one part in a thousand, the lower
-ends of HdrHistogram's buckets. So what several rounds or generators report is merged without losing anything more.
+A generator reports (microseconds, count) pairs. The microseconds are rounded down to HdrHistogram's bucket boundaries,
+about one part in a thousand, so reports from several rounds or generators merge without further loss of precision.
 """
 
 from __future__ import annotations
@@ -19,42 +19,41 @@ _FINE = 2048
 
 
 def rounded_us(us: int) -> int:
-    """The lower end of the bucket ``us`` falls into."""
+    """Round a latency in microseconds down to the lower bound of its histogram bucket."""
     shift = max(0, us.bit_length() - _FINE.bit_length() + 1)
     return us >> shift << shift
 
 
 @attrs.define(slots=False, eq=False)
 class Latencies:
-    """How often each latency was seen.
+    """A latency histogram.
 
-    Parameters
-    ----------
-    times: microseconds (rounded) to how often.
+    Attributes:
+        times: The number of operations for each rounded latency in microseconds.
     """
 
     times: Counter[int] = attrs.field(factory=Counter)
 
     @classmethod
     def of_seconds(cls, seconds: Iterable[float]) -> Latencies:
-        """Round what was measured with a clock of this process."""
+        """Build a histogram from latencies in seconds."""
         return cls(Counter(rounded_us(int(each * 1e6)) for each in seconds))
 
     @classmethod
     def of_pairs(cls, pairs: Iterable[tuple[int, int]]) -> Latencies:
-        """Read what a generator reported."""
+        """Build a histogram from a load generator's (microseconds, count) pairs."""
         return cls(Counter(dict(pairs)))
 
     @classmethod
     def merged(cls, many: Iterable[Latencies]) -> Latencies:
-        """All of them together."""
+        """Merge several histograms into one."""
         total: Counter[int] = Counter()
         for each in many:
             total.update(each.times)
         return cls(total)
 
     def pairs(self) -> list[tuple[int, int]]:
-        """Microseconds and counts, ascending: what goes into JSON."""
+        """Return the (microseconds, count) pairs in ascending order, for JSON output."""
         return sorted(self.times.items())
 
     @cached_property
@@ -69,7 +68,7 @@ class Latencies:
         return not self.times
 
     def percentile_ms(self, percent: float) -> float:
-        """Milliseconds that ``percent`` of all operations did not exceed; NaN if there were none."""
+        """Return the latency at the given percentile in milliseconds, or NaN if the histogram is empty."""
         return float("nan") if self.is_empty else self._histogram.get_value_at_percentile(percent) / 1e3
 
     @property

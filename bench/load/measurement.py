@@ -1,4 +1,4 @@
-"""What one measured window gave, and what several of them give together."""
+"""The result of one measurement window, and aggregates over repeated windows."""
 
 from __future__ import annotations
 
@@ -13,25 +13,27 @@ from .latencies import Latencies
 from .plan import LoadPlan
 
 CLIENT_BOUND_SHARE = 0.95
-"""A single-threaded client that used this much of a core measured itself, not the system."""
+"""The share of a core above which a single-threaded load generator counts as the bottleneck."""
 
 
 @attrs.frozen(kw_only=True)
 class Measurement:
-    """One window of one load on one system.
+    """The result of running one workload on one system for one measurement window.
 
-    Parameters
-    ----------
-    operations, errors: answered and failed within the window.
-    seconds: its length.
-    latencies: of the answered ones.
-    server_cpu_s: user and system time that each server process used within the window, by its name.
-    client_cpu_s: the same of the load generator; 0 where the callers live in a server process.
-    longest_gap_ms, longest_gap_from_s: the longest time in which no caller at all was answered, and when it began.
-    answers_per_10_ms: answers in each 10 ms, if they were asked for.
-    gaps: with them, the longest times in which no caller was answered: how long, and when it began, in seconds.
-    is_client_single_threaded: whether one core is all the client can use.
-    instance, round: for an interleaved slice, the numbers of its cluster instance and of its round, from 0.
+    Attributes:
+        operations: The number of operations that completed within the window.
+        errors: The number of operations that failed within the window.
+        seconds: The length of the window.
+        latencies: The latencies of the completed operations.
+        server_cpu_s: The user and system CPU time of each server during the window, by name.
+        client_cpu_s: The CPU time of the load generator, or 0 if the callers run inside a server process.
+        longest_gap_ms: The longest time in which no caller received a reply.
+        longest_gap_from_s: The start of that gap, relative to the start of the window.
+        answers_per_10_ms: The number of replies in each 10 ms, if the plan requested a timeline.
+        gaps: The longest gaps between replies as (length, start) in seconds, if the plan requested a timeline.
+        is_client_single_threaded: Whether the load generator can use only one core.
+        instance: For an interleaved slice, the number of its cluster instance, from 0.
+        round: For an interleaved slice, the number of its round, from 0.
     """
 
     system: str
@@ -56,7 +58,7 @@ class Measurement:
 
     @property
     def cpu_us_per_op(self) -> float:
-        """CPU of all processes together, for one answered operation."""
+        """CPU microseconds per completed operation, summed over the servers and the load generator."""
         return self._per_op_us(sum(self.server_cpu_s.values()) + self.client_cpu_s)
 
     @property
@@ -64,7 +66,7 @@ class Measurement:
         return self._per_op_us(self.client_cpu_s)
 
     def server_cpu_us_per_op(self, server: str) -> float:
-        """CPU of one server process for one answered operation."""
+        """Return one server's CPU microseconds per completed operation."""
         return self._per_op_us(self.server_cpu_s[server])
 
     def _per_op_us(self, seconds: float) -> float:
@@ -72,11 +74,11 @@ class Measurement:
 
     @property
     def is_client_bound(self) -> bool:
-        """Whether a faster client would have shown a higher figure."""
+        """Whether the load generator saturated its core, so that the system may be faster than measured."""
         return self.is_client_single_threaded and self.client_cpu_s >= CLIENT_BOUND_SHARE * self.seconds
 
     def as_json(self) -> dict[str, Any]:
-        """Everything, for the result file."""
+        """Return the measurement as a dictionary for the result file."""
         fields = attrs.asdict(self, filter=lambda field, _: field.name not in ("latencies", "gaps"))
         return fields | {
             "ops_per_s": self.per_s,
@@ -88,11 +90,11 @@ class Measurement:
 
 @attrs.define(slots=False)
 class Series:
-    """Rounds of one load on one system: figures are medians over rounds, percentiles are of all operations."""
+    """Repeated measurements of one workload on one system. Rates and CPU are medians; latencies are pooled."""
 
     rounds: Sequence[Measurement] = attrs.field(validator=attrs.validators.min_len(1))
     label: str = ""
-    """What sets it apart in its table."""
+    """The text that distinguishes this series from the other rows of its table."""
 
     @property
     def plan(self) -> LoadPlan:
@@ -127,7 +129,7 @@ class Series:
         return statistics.median(each.client_cpu_us_per_op for each in self._answered)
 
     def server_cpu_us_per_op(self) -> list[float]:
-        """CPU of each server for one operation, the busiest first."""
+        """Return each server's median CPU microseconds per operation, highest first."""
         names = self.rounds[0].server_cpu_s
         medians = [statistics.median(each.server_cpu_us_per_op(name) for each in self._answered) for name in names]
         return sorted(medians, reverse=True)
@@ -147,11 +149,11 @@ class Series:
 
     @property
     def is_client_bound(self) -> bool:
-        """Whether the client was the limit in most rounds."""
+        """Whether the load generator was the bottleneck in at least half of the rounds."""
         return statistics.median(each.is_client_bound for each in self.rounds) >= 0.5
 
     def summary(self) -> dict[str, Any]:
-        """The figures of the table, as ``--json`` prints them."""
+        """Return the series' table row in the form that ``--json`` prints."""
         return {
             "system": self.system,
             "clients": self.plan.outstanding,

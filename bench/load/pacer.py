@@ -1,7 +1,7 @@
-"""Wakes callers at the moments their operations are due, to some ten microseconds.
+"""Schedule open-loop operations at a fixed rate, accurate to tens of microseconds.
 
-The event loop's own sleeps end up to a millisecond late (epoll counts in milliseconds), which is as long as the
-operation that is to be measured. A timer of the kernel that the loop can wait for like a socket is exact.
+trio's sleeps end up to a millisecond late because epoll timeouts are in milliseconds, and that is as long as the
+operation being measured. This module waits on a timerfd instead.
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ class _Timer(ctypes.Structure):
 
 
 class Pacer:
-    """Hands out due moments, in order, to whichever caller is free.
+    """Schedules operations at a fixed rate and assigns each, in order, to an idle caller.
 
-    Parameters
-    ----------
-    rate_per_s: how many operations are due each second, evenly.
+    Args:
+        rate_per_s: Operations per second, evenly spaced.
     """
 
     def __init__(self, rate_per_s: float) -> None:
@@ -41,18 +40,18 @@ class Pacer:
         self._due: deque[float] = deque()
         self._idle = trio.lowlevel.ParkingLot()
         self._free = 0
-        """Callers in ``take``, asleep or about to run."""
+        """The number of callers currently inside ``take``, whether parked or about to run."""
         self._fd = _libc.timerfd_create(_CLOCK_MONOTONIC, _TFD_NONBLOCK | _TFD_CLOEXEC)
         if self._fd < 0:
             raise OSError(ctypes.get_errno(), "timerfd_create failed")
 
     @property
     def backlog_count(self) -> int:
-        """Operations that are due and that no caller was free to begin."""
+        """The number of operations that are due but have no idle caller to start them."""
         return max(0, len(self._due) - self._free)
 
     async def run(self) -> None:
-        """Release operations as their moments come, until cancelled."""
+        """Release each operation to the callers at its scheduled time, until cancelled."""
         try:
             await self._release_for_ever()
         finally:
@@ -77,7 +76,7 @@ class Pacer:
         os.read(self._fd, 8)
 
     async def take(self) -> float:
-        """Wait until an operation is due that nobody has taken; returns when it was due (``time.perf_counter``)."""
+        """Wait for the next due operation, and return its scheduled time on the ``time.perf_counter`` clock."""
         self._free += 1
         try:
             while not self._due:

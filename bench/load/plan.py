@@ -1,4 +1,4 @@
-"""What a load generator is asked to do: one value that every generator, in whatever language, understands."""
+"""The workload parameters that all load generators accept, whether written in Python, Go or C."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ import attrs
 from attrs.validators import ge, gt, in_
 
 WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed")
-"""What the callers of our own generator do; the generators of the peers know ``put`` alone."""
+"""The operation types of replog's load generator. The generators for other systems support only ``put``."""
 
 
 @attrs.frozen(kw_only=True)
 class LoadPlan:
-    """One measured window.
+    """The workload and duration of one measurement window.
 
-    Parameters
-    ----------
-    outstanding: operations under way in a closed loop; in an open loop the most that may be under way.
-    connections: client objects that share them, each with a connection (and for us a session) of its own.
-    seconds: length of the window that counts.
-    warmup_s: how long the same load runs before the window opens.
-    value_bytes, keys: size of a value, and how many keys take turns.
-    deadline_s: an operation without an answer for so long is an error.
-    rate_per_s: 0 for a closed loop; otherwise operations are due at this rate whatever happens, and a latency counts
-        from the moment an operation was due. So a stall is seen by all who would have met it (no coordinated omission).
-    work: one of ``WORKS``.
-    batch: commands in one ``submit_many``.
-    has_timeline: report the answers in each 10 ms too.
+    Attributes:
+        outstanding: The number of operations in flight in a closed loop, or the maximum in an open loop.
+        connections: The number of clients that share the operations. Each has its own connection and replog session.
+        seconds: The length of the measurement window.
+        warmup_s: The duration of unmeasured load before the window.
+        value_bytes: The size of each value.
+        keys: The number of distinct keys.
+        deadline_s: The timeout after which an operation counts as an error.
+        rate_per_s: The arrival rate of an open loop, or 0 for a closed loop. An open loop measures latency from each
+            operation's scheduled time, which avoids coordinated omission.
+        work: The operation type, one of ``WORKS``.
+        batch: The number of commands per ``submit_many`` call.
+        has_timeline: Whether to also report the number of replies in each 10 ms.
     """
 
     outstanding: int = attrs.field(default=256, validator=ge(1))
@@ -43,7 +43,7 @@ class LoadPlan:
     has_timeline: bool = False
 
     def words(self, endpoints: Sequence[str]) -> list[str]:
-        """The command line that all generators share."""
+        """Return the command-line arguments that all load generators accept."""
         words = {
             "--endpoints": ",".join(endpoints),
             "--connections": min(self.connections, self.outstanding),

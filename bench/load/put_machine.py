@@ -1,4 +1,4 @@
-"""The state machine of the comparison: puts into a map, the same work that the peers do."""
+"""A key-value state machine that does the same work as the systems that replog is compared with."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 def encode_put(key: bytes, value: bytes) -> bytes:
-    """A command: the key's length in one byte, the key, the value."""
+    """Encode a put command as one byte of key length, the key and the value."""
     return bytes((len(key),)) + key + value
 
 
 class PutMachine(StateMachine):
-    """An ordered map; a query is a key, its answer the value (empty if there is none)."""
+    """A key-value map. A command stores a value; a query returns a key's value, or empty bytes if the key is absent."""
 
     def apply(self, state: State, command: Command) -> bytes:
         payload = command.payload

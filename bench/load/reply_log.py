@@ -1,6 +1,6 @@
-"""What a load generator in Python notes down while it runs, at the least cost an answer can have.
+"""Record replies in a Python load generator with minimal overhead.
 
-Two appends to flat arrays an answer; rounding, gaps and timelines are worked out after the window has closed.
+Each reply costs two array appends. Histograms, gaps and timelines are computed after the measurement window has ended.
 """
 
 from __future__ import annotations
@@ -16,21 +16,20 @@ from .latencies import Latencies
 from .plan import LoadPlan
 
 TIMELINE_STEP_S = 0.01
-GAPS_TOLD = 2_000
+GAPS_REPORTED_MAX = 2_000
 
 
 def emit(fields: dict[str, Any]) -> None:
-    """Write one line of the generators' protocol."""
+    """Print one JSON event line for the parent process, and flush stdout."""
     print(json.dumps(fields), flush=True)
 
 
 class AnswerLog:
-    """Answers within one window, and the events that mark it.
+    """Records the replies in one measurement window, and prints the window's start, end and result events.
 
-    Parameters
-    ----------
-    plan: says when the window opens and closes, counted from ``start``.
-    operations_per_answer: more than one where an answer covers a batch.
+    Args:
+        plan: Gives the durations of the warm-up and the window, counted from the call to ``start``.
+        operations_per_answer: The number of operations that one reply covers; more than 1 for batches.
     """
 
     def __init__(self, plan: LoadPlan, *, operations_per_answer: int = 1) -> None:
@@ -45,29 +44,29 @@ class AnswerLog:
         self._backlog: Callable[[], int] = int
 
     def start(self, now: float) -> None:
-        """The warm-up begins."""
+        """Start the warm-up period."""
         self._opens_at = now + self._plan.warmup_s
 
     def answered(self, started: float, ended: float) -> None:
-        """An operation that was due at ``started`` was answered at ``ended`` (``time.perf_counter``)."""
+        """Record a completed operation, with its start and end times on the ``time.perf_counter`` clock."""
         if self._is_open:
             self._starts.append(started)
             self._ends.append(ended)
 
     def failed(self) -> None:
-        """An operation ended without its answer."""
+        """Count a failed operation if the measurement window is open."""
         if self._is_open:
             self._errors += 1
 
     def count_backlog(self, backlog: Callable[[], int]) -> None:
-        """Count as failed what ``backlog`` says is due and not begun when the window closes.
+        """Register a function that returns the number of overdue, unsent operations, which count as errors at the end.
 
-        Otherwise the operations that a stall hurt most would be missing from the result.
+        Without them, the result would omit the operations that a stall delayed most.
         """
         self._backlog = backlog
 
     def turn(self, now: float) -> bool:
-        """Open or close the window when it is time; True once the result has been reported."""
+        """Open or close the measurement window if it is due. Return True once the result has been printed."""
         if self._is_open and now >= self._began + self._plan.seconds:
             self.close(now)
             return True
@@ -110,16 +109,16 @@ class AnswerLog:
         }
         if self._plan.has_timeline:
             result["answers_per_10_ms"] = self._timeline()
-            result["gaps"] = sorted(self._gaps(), reverse=True)[:GAPS_TOLD]
+            result["gaps"] = sorted(self._gaps(), reverse=True)[:GAPS_REPORTED_MAX]
         return result
 
     def _gaps(self) -> Iterator[tuple[float, float]]:
-        """Each time without an answer to anybody, in seconds, and when it began."""
+        """Yield the length and start, in seconds, of each gap between consecutive replies."""
         for earlier, later in itertools.pairwise([self._began, *self._ends, self._ended]):
             yield later - earlier, earlier - self._began
 
     def _longest_gap(self) -> tuple[float, float]:
-        """The longest time without an answer to anybody, and when it began."""
+        """Return the length and start, in seconds, of the longest gap between replies."""
         return max(self._gaps())
 
     def _timeline(self) -> list[int]:

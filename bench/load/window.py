@@ -1,6 +1,6 @@
-"""Follows a load generator through its window and takes the CPU times of everybody exactly then.
+"""Read a load generator's events, and sample every process's CPU time when the measurement starts and ends.
 
-The protocol of all load generators: JSON lines on stdout, ``{"event": "began"}`` when the measured window opens,
+All load generators print JSON lines on stdout: ``{"event": "began"}`` when the measurement window opens,
 ``{"event": "ended"}`` when it closes, then one ``{"event": "result", ...}``.
 """
 
@@ -20,10 +20,10 @@ from .measurement import Measurement
 from .plan import LoadPlan
 
 STARTING_S_MAX = 30.0
-"""Connecting, creating keys and reporting at the end, together, may take this long beside warm-up and window."""
+"""The extra time that a load generator gets for connecting, creating keys and reporting its result."""
 
 During = Callable[[], Awaitable[None]]
-"""Something to do to the system while the window is open: kill its leader, say."""
+"""An action to run during the measurement window, such as killing the leader."""
 
 
 async def follow_window(
@@ -36,18 +36,19 @@ async def follow_window(
     is_client_single_threaded: bool = False,
     during: During | None = None,
 ) -> Measurement:
-    """Wait for a generator's result.
+    """Wait for a load generator's result, and return it together with the CPU time used.
 
-    Parameters
-    ----------
-    child: the process that reports; killed by whoever started it.
-    servers: process ids of the servers, by name.
-    is_client_apart: the generator is a process of its own, whose CPU counts as the client's.
-    during: run beside the window from its beginning.
+    Args:
+        child: The load generator process. The caller is responsible for killing it.
+        plan: The workload that the generator runs.
+        system: The system name to record.
+        servers: The process id of each server, by name.
+        is_client_apart: Whether the generator is a separate process, whose CPU time counts as the client's.
+        is_client_single_threaded: Whether the generator can use only one core.
+        during: An action to start when the measurement window opens.
 
-    Raises
-    ------
-    ChildFailed: the generator ended without a result, or took too long.
+    Raises:
+        ChildFailed: The generator exited without a result, or timed out.
     """
     followed = _Window(child, servers, is_client_apart)
     with trio.move_on_after(plan.warmup_s + plan.seconds + plan.deadline_s + STARTING_S_MAX):
@@ -68,7 +69,7 @@ async def _events(child: Child) -> AsyncIterator[dict[str, Any]]:
 
 
 class _Window:
-    """CPU times at the two ends of a window."""
+    """Samples the CPU time of the servers and the load generator at the start and end of a measurement window."""
 
     def __init__(self, child: Child, servers: Mapping[str, int], is_client_apart: bool) -> None:
         self._servers = servers
@@ -85,7 +86,7 @@ class _Window:
         return times
 
     def _used(self, name: str) -> float:
-        # A server that was killed in between has nothing to read at the end.
+        # A server that was killed during the window reports 0 at the end.
         return max(0.0, self._at["ended"][name] - self._at["began"][name])
 
     def measurement(

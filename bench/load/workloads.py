@@ -1,4 +1,4 @@
-"""What one caller of our load generator does, again and again."""
+"""The operations that replog's load generator repeats: puts, batches, reads and shop orders."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .plan import LoadPlan
 from .put_machine import encode_put
 
 Call = Callable[[], Awaitable[object]]
-"""One operation; an awaitable of its own each time."""
+"""A function that starts one operation and returns a new awaitable on each call."""
 
 ORDER_LINES = 3
 PRODUCTS = 1000
@@ -26,17 +26,17 @@ _CHUNK = 256
 _DRAWN = 2**16
 _ENDLESS_STOCK = 10**9
 _YEAR_MS = 365 * 86_400_000
-_ONE_READ_IN = 10
-"""Of ``mixed``: one write for nine reads, a common mix of web applications."""
+_ONE_WRITE_IN = 10
+"""The ``mixed`` workload makes one write per nine reads, a common ratio in web applications."""
 
 
 def state_machine_for(work: str) -> str:
-    """Which state machine the replicas must run for this work."""
+    """Return the ``module:Class`` of the state machine that the workload needs."""
     return "shop_sm:Shop" if work == "order" else "bench.load.put_machine:PutMachine"
 
 
 async def prepare(client: replog.Client, plan: LoadPlan) -> None:
-    """Store what the work presupposes: every key that may be read, or a catalogue with stock and customers."""
+    """Store the workload's initial data: the keys to read, or the shop's products, stock and customers."""
     if plan.work in ("put", "submit_many"):
         return
     payloads = iter(_shop() if plan.work == "order" else _puts(plan))
@@ -46,7 +46,7 @@ async def prepare(client: replog.Client, plan: LoadPlan) -> None:
 
 @functools.cache
 def _puts(plan: LoadPlan) -> list[bytes]:
-    """One put for every key, shared by all callers: with a list each, every collection walks a million references."""
+    """Return one put command per key. The list is shared, because a copy per caller slows garbage collection."""
     value = b"v" * plan.value_bytes
     return [encode_put(key_name(number), value) for number in range(plan.keys)]
 
@@ -65,7 +65,7 @@ def _shop() -> Iterator[bytes]:
 
 
 def key_name(number: int) -> bytes:
-    """The key of this number, as everybody's load writes it."""
+    """Return the key with the given index, in the format that all load generators use."""
     return b"key-%06d" % number
 
 
@@ -74,25 +74,25 @@ def _sku(number: int) -> str:
 
 
 def caller(client: replog.Client, plan: LoadPlan, number: int) -> Call:
-    """The operation that caller ``number`` repeats."""
-    chosen = random.Random(number)
+    """Return the function that performs one operation for caller ``number``."""
+    rng = random.Random(number)
     match plan.work:
         case "put":
             return _put(client, plan)
         case "submit_many":
-            return _submit_many(client, plan, chosen)
+            return _submit_many(client, plan, rng)
         case "order":
-            return _order(client, plan, chosen, number)
+            return _order(client, plan, rng, number)
         case "linearizable" | "stale":
             return _read(client, plan)
         case "mixed":
-            return _mixed(client, plan, chosen)
+            return _mixed(client, plan, rng)
     raise ValueError(f"no such work: {plan.work}")
 
 
 @functools.cache
 def _drawn(plan: LoadPlan, of: Callable[[LoadPlan], list[bytes]]) -> Iterator[bytes]:
-    """Some of them at random, for ever; drawn before the load begins, since drawing costs a tenth of a call."""
+    """Cycle through a random sample of ``of(plan)``. It is drawn in advance, since a draw costs a tenth of a call."""
     return itertools.cycle(random.Random(0).choices(of(plan), k=_DRAWN))
 
 
@@ -101,8 +101,8 @@ def _put(client: replog.Client, plan: LoadPlan) -> Call:
     return lambda: client.submit(next(payloads), timeout=timeout)
 
 
-def _submit_many(client: replog.Client, plan: LoadPlan, chosen: random.Random) -> Call:
-    payloads, timeout = chosen.choices(_puts(plan), k=plan.batch), plan.deadline_s
+def _submit_many(client: replog.Client, plan: LoadPlan, rng: random.Random) -> Call:
+    payloads, timeout = rng.choices(_puts(plan), k=plan.batch), plan.deadline_s
     return lambda: client.submit_many(payloads, timeout=timeout)
 
 
@@ -113,29 +113,30 @@ def _read(client: replog.Client, plan: LoadPlan) -> Call:
     return lambda: client.query(next(keys), timeout=timeout)
 
 
-def _mixed(client: replog.Client, plan: LoadPlan, chosen: random.Random) -> Call:
+def _mixed(client: replog.Client, plan: LoadPlan, rng: random.Random) -> Call:
     write, read = _put(client, plan), _read(client, plan)
-    return lambda: write() if chosen.randrange(_ONE_READ_IN) == 0 else read()
+    return lambda: write() if rng.randrange(_ONE_WRITE_IN) == 0 else read()
 
 
-def _order(client: replog.Client, plan: LoadPlan, chosen: random.Random, number: int) -> Call:
-    """Orders of three lines under ids nobody else uses, ascending as the shop advises."""
-    payloads, timeout = _orders(chosen, str(number)), plan.deadline_s
+def _order(client: replog.Client, plan: LoadPlan, rng: random.Random, number: int) -> Call:
+    """Return a function that places a three-line order. Order ids are unique and ascending, as the shop recommends."""
+    payloads, timeout = _orders(rng, str(number)), plan.deadline_s
     return lambda: client.submit(next(payloads), timeout=timeout)
 
 
 def orders(count: int) -> Iterator[bytes]:
-    """So many of them, for whoever fills a shop.
+    """Return ``count`` encoded orders for filling a shop.
 
-    They may be paid in a year: else, in a shop that is kept for the next time, all would be overdue, and each new order
-    would close some of them.
+    Their payment deadline is one year. Otherwise all orders in a cached shop would be overdue in the next run, and each
+    new
+    order would also have to expire some of them.
     """
     return itertools.islice(_orders(random.Random(0), "fill", pay_within_ms=_YEAR_MS), count)
 
 
-def _orders(chosen: random.Random, name: str, *, pay_within_ms: int = PAY_WITHIN_MS_DEFAULT) -> Iterator[bytes]:
+def _orders(rng: random.Random, name: str, *, pay_within_ms: int = PAY_WITHIN_MS_DEFAULT) -> Iterator[bytes]:
     run = f"{time.time_ns() // 1_000_000:013d}-{os.getpid()}"
     for number in itertools.count():
-        lines = [Wanted(_sku(product), 1) for product in chosen.sample(range(PRODUCTS), ORDER_LINES)]
-        customer = f"c-{chosen.randrange(CUSTOMERS):04d}"
+        lines = [Wanted(_sku(product), 1) for product in rng.sample(range(PRODUCTS), ORDER_LINES)]
+        customer = f"c-{rng.randrange(CUSTOMERS):04d}"
         yield encode_command(PlaceOrder(f"{run}-{number:07d}-{name}", customer, lines, pay_within_ms=pay_within_ms))

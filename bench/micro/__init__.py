@@ -1,1 +1,1 @@
-"""Single parts of the library under measurement; only this folder looks inside it."""
+"""Microbenchmarks of individual replog components. They import the library's internal modules."""

@@ -1,6 +1,6 @@
-"""What encoding, decoding and applying a command costs, without a network or a disk.
+"""Measure the CPU cost of encoding, decoding and applying commands, without network or disk.
 
-The rooms are used from inside, without a replica around them; that is why this module may import them.
+This module calls replog's internal packages directly instead of running a replica.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ Work = Callable[[], object]
 
 @attrs.frozen
 class Case:
-    """One thing to be timed.
+    """One microbenchmark case.
 
-    Parameters
-    ----------
-    what: its name in the table.
-    commands: how many commands one go is for.
-    size: bytes that come out of it, or that it reads.
+    Attributes:
+        what: The name of its table row.
+        commands: The number of commands that one call of ``work`` processes.
+        size: The number of bytes that it produces or reads.
+        work: The function to time.
     """
 
     what: str
@@ -61,7 +61,7 @@ class Case:
 
 
 def codec_cases(commands: int) -> Iterator[Case]:
-    """What happens to a batch of commands on its way, in order."""
+    """Yield one case for each encoding and decoding step between a client's submission and its replies."""
     submission = _encoder.encode(Commands(1 << 20, 1, 1, [_PAYLOAD] * commands, bytes(16)))
     value = encode_value(Batch(1_700_000_000_000, [submission]))
     yield Case(
@@ -94,7 +94,7 @@ def _frame_cases(name: str, kind: Kind, content: list[Any], commands: int) -> It
 
 
 def order_cases() -> Iterator[Case]:
-    """A shop order of three lines as bytes and back."""
+    """Yield the cases that encode and decode a three-line shop order."""
     order = _order(1)
     data = encode_command(order)
     yield Case("shop order: encode", 1, len(data), lambda: encode_command(order))
@@ -107,7 +107,7 @@ def _order(number: int) -> Command:
 
 
 def apply_cases(commands: int) -> Iterator[Case]:
-    """Running commands on a state in memory: the state machine, sessions, undo and digest."""
+    """Yield the cases that apply commands in memory, including session tracking, undo records and the state digest."""
     yield _apply_case("apply: puts", PutMachine(), [], lambda _number: _PAYLOAD, commands)
     shop: list[Command] = [RegisterCustomer("c-1", "Customer")]
     for number in range(_PRODUCTS):
@@ -125,7 +125,7 @@ def _apply_case(
     numbers = iter(range(1, 10**9))
 
     def work() -> None:
-        # Payloads are made here too; that cost is a row of its own above.
+        # The time includes encoding the payloads, which another case measures separately.
         for _ in range(_APPLY_BATCHES):
             log.run([payload(next(numbers)) for _ in range(commands)])
 
@@ -133,7 +133,7 @@ def _apply_case(
 
 
 class _Log:
-    """Gives commands slots, as a leader with one client does."""
+    """A stand-in for the log that puts each batch of one client's commands in the next slot and applies it."""
 
     def __init__(self, applier: Applier) -> None:
         self._applier = applier
@@ -153,15 +153,15 @@ class _Log:
 
 
 def measure(case: Case, seconds: float) -> dict[str, Any]:
-    """Repeat for so many seconds; microseconds of CPU for one go and for one command."""
+    """Repeat a case for ``seconds``, and return its CPU microseconds per call and per command."""
     case.work()
-    goes, began = 0, time.thread_time()
+    calls, began = 0, time.thread_time()
     until = time.perf_counter() + seconds
     while time.perf_counter() < until:
         for _ in range(10):
             case.work()
-        goes += 10
-    us = (time.thread_time() - began) * 1e6 / goes
+        calls += 10
+    us = (time.thread_time() - began) * 1e6 / calls
     return {
         "what": case.what,
         "commands": case.commands,

@@ -1,6 +1,6 @@
-"""What the log and the state cost on this disk, beside plain LMDB doing the least that could do.
+"""Measure log commits and state flushes on this disk, with plain LMDB as the baseline.
 
-The rooms are opened from inside, without a replica around them; that is why this module may import them.
+This module opens replog's internal stores directly instead of running a replica.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ _MAP_BYTES = 8 * 2**30
 _VALUE = b"v" * RECORD_BYTES
 _STOP_S = 30.0
 _SECTORS_WRITTEN = 6
-"""Its place in the kernel's counters of a disk."""
+"""The index of the sectors-written field in a block device's ``stat`` file."""
 
 Commit = Callable[[int], Callable[[], None]]
-"""Take so many records in hand; what it returns makes them durable, and only that is measured."""
+"""Prepares a number of records and returns a function that commits them. Only the returned function is timed."""
 
 
 @contextmanager
 def opened_log(folder: Path) -> Iterator[JournaledLogStore]:
-    """A freshly formatted log without a journal, ready to be written: it stands beside plain LMDB."""
+    """Open a newly formatted log store with the journal disabled, so that it is comparable to plain LMDB."""
     node = NodeId(1)
     format_directory(folder, node=node, cluster=bytes(16), membership=Membership(version=1, voters=(node,)))
     directory = open_directory(folder)
@@ -60,7 +60,7 @@ def opened_log(folder: Path) -> Iterator[JournaledLogStore]:
 
 
 class Writes:
-    """The writes of a leader that is never interrupted: ascending slots, each round chosen with the next."""
+    """Generates the log writes of a stable leader: ascending slots, with each write marking earlier slots chosen."""
 
     def __init__(self) -> None:
         self._next = 1
@@ -74,7 +74,7 @@ class Writes:
 
 @contextmanager
 def log_commits(folder: Path) -> Iterator[Commit]:
-    """Commits of our log store."""
+    """Yield a ``Commit`` function that writes to replog's log store."""
     with opened_log(folder) as log:
         writes = Writes()
 
@@ -87,9 +87,11 @@ def log_commits(folder: Path) -> Iterator[Commit]:
 
 @contextmanager
 def plain_commits(folder: Path, *, is_joined: bool) -> Iterator[Commit]:
-    """Commits of LMDB with the same records under ascending keys and nothing else: no checksum, no position.
+    """Yield a ``Commit`` function that appends the same records to plain LMDB, without checksums or log metadata.
 
-    ``is_joined``: all records in one call, the least that can be done; otherwise a call a record, as most programs do.
+    With ``is_joined``, one ``putmulti`` call writes all records, which is the fastest way. Otherwise each record gets
+    its
+    own ``put`` call, as in most programs.
     """
     folder.mkdir()
     env = lmdb.open(str(folder), map_size=_MAP_BYTES, sync=True, metasync=True, writemap=False)
@@ -122,7 +124,7 @@ STORES: dict[str, Callable[[Path], AbstractContextManager[Commit]]] = {
 
 
 def measure_commits(store: str, folder: Path, records: int, seconds: float) -> dict[str, Any]:
-    """Commit for so many seconds; what a commit takes, and what reaches the disk for a record."""
+    """Commit to a store for ``seconds``, and return commit latency, and CPU time and disk bytes per record."""
     with STORES[store](folder) as commit:
         for _ in range(20):
             commit(records)()
@@ -155,9 +157,9 @@ def _commit_figures(durations: list[float], seconds: float) -> dict[str, Any]:
 
 
 def _written_bytes(folder: Path) -> int:
-    """Bytes that reached the disk below ``folder`` so far, whoever wrote them; 0 where it has no counter (memory).
+    """Return the total bytes that all processes wrote to the device that holds ``folder``, or 0 for an in-memory one.
 
-    What the kernel counts for a process won't do: with large folios it counts all of one for a page written in it.
+    The kernel's per-process counter is unsuitable, because it charges a whole large folio for one modified page.
     """
     device = folder.stat().st_dev
     counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
@@ -170,9 +172,10 @@ def _written_bytes(folder: Path) -> int:
 def measure_hand_over(
     folder: Path, *, switch_interval_s: float, is_threaded: bool, is_busy: bool, seconds: float
 ) -> dict[str, Any]:
-    """One write at a time through the log's writer, while this thread computes (or waits).
+    """Measure sequential writes through ``LogWriter`` while the calling thread is busy or idle.
 
-    ``computed`` is how much of the busy work was done beside the commits, against having the thread to itself.
+    ``computed_share`` in the result is the calling thread's work rate during the writes, relative to its rate without
+    them.
     """
     alone_per_s = _computed_per_s() if is_busy else 0.0
     before = sys.getswitchinterval()
@@ -194,7 +197,7 @@ def measure_hand_over(
 def _write_one_by_one(
     log: JournaledLogStore, seconds: float, *, is_threaded: bool, is_busy: bool
 ) -> tuple[list[float], int]:
-    """Durations from submission to the moment this thread knows that the write is durable, and units of work done."""
+    """Write one record at a time. Return each write's time until known durable, and the units of busy work done."""
     answers: queue.SimpleQueue[int] = queue.SimpleQueue()
     failures: list[BaseException] = []
     writer = LogWriter(log, on_durable=answers.put, on_failure=failures.append)
@@ -222,7 +225,7 @@ def _write_one_by_one(
 
 
 def _compute() -> None:
-    """About ten microseconds of what an event loop does."""
+    """Simulate about ten microseconds of event-loop CPU work."""
     for number in range(100):
         number.bit_length()
 
@@ -239,7 +242,7 @@ def _computed_per_s() -> float:
 
 
 def measure_flush(folder: Path, changed: int, rounds: int) -> list[dict[str, Any]]:
-    """Change so many keys of a state, then make them durable; a row a round."""
+    """Modify ``changed`` keys in a state store and flush them to disk, ``rounds`` times. Return one row per round."""
     folder.mkdir()
     store = LmdbStateStore.open(folder)
     found = []

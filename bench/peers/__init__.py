@@ -1,1 +1,1 @@
-"""The systems we compare ourselves with, as Debian and PyPI ship them."""
+"""Adapters for the third-party systems that replog is compared with, installed from Debian and PyPI."""

@@ -1,4 +1,4 @@
-"""The systems that can be measured, by the names that ``--peers`` takes."""
+"""The registry of systems that ``--peers`` can select."""
 
 from __future__ import annotations
 
@@ -26,12 +26,11 @@ NO_PEERS = "none"
 
 @attrs.frozen
 class Contestants:
-    """Who takes part.
+    """The systems selected for a comparison.
 
-    Parameters
-    ----------
-    present: ourselves first.
-    missing: why each of the others can't, by its name.
+    Attributes:
+        present: The installed systems, with replog first.
+        missing: The reason why each remaining system cannot be measured, by name.
     """
 
     present: list[System]
@@ -39,10 +38,10 @@ class Contestants:
 
 
 def contestants(peers: Sequence[str]) -> Contestants:
-    """Ourselves and the named peers that are installed. Raises ``BenchError`` for a name that is no peer."""
+    """Select replog and the named systems that are installed. Raise ``BenchError`` for an unknown name."""
     unknown = [name for name in peers if name not in PEERS and name != NO_PEERS]
     if unknown:
-        raise BenchError(f"{', '.join(unknown)}: no such peer; there are {', '.join(PEERS)} (or {NO_PEERS}).")
+        raise BenchError(f"{', '.join(unknown)}: no such peer; choose from {', '.join(PEERS)} (or {NO_PEERS}).")
     systems = [PEERS[name]() for name in peers if name != NO_PEERS]
     missing = {system.name: reason for system in systems if (reason := system.missing())}
     return Contestants([Replog(), *(system for system in systems if system.name not in missing)], missing)

@@ -1,4 +1,4 @@
-"""Where the peers' load generators are, and running one of them."""
+"""Locate and run the compiled load generators for the third-party systems."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _BUILD = Path(__file__).parent / "build"
 
 
 def built_path(name: str) -> Path:
-    """Where ``install.sh`` puts a load generator, or a server that comes from PyPI."""
+    """Return the path at which ``install.sh`` puts a load generator or a server from PyPI."""
     return _BUILD / name
 
 
 def missing_parts(program: Path, generator: str) -> str | None:
-    """Why a peer can't be measured: its program or its generator is not there; None if both are."""
+    """Return a message if a system's server or load generator is not installed, otherwise None."""
     if not program.exists():
         return f"{program.name} is not installed; run bench/peers/install.sh"
     if not built_path(generator).exists():
@@ -36,7 +36,7 @@ def missing_parts(program: Path, generator: str) -> str | None:
 
 
 def package_version(package: str) -> str:
-    """Version of a Debian package, or ``unknown`` where dpkg does not know it."""
+    """Return the installed version of a Debian package, or ``unknown``."""
     done = subprocess.run(
         ["dpkg-query", "-W", "-f", "${Version}", package], capture_output=True, text=True, check=False
     )
@@ -44,13 +44,13 @@ def package_version(package: str) -> str:
 
 
 def program_version(program: Path) -> str:
-    """The version a program says it has: the first word with a dot in it."""
+    """Return the first word that contains a dot in the program's ``--version`` output, or ``unknown``."""
     done = subprocess.run([str(program), "--version"], capture_output=True, text=True, check=False)
     return next((word.lstrip("v") for word in done.stdout.split() if "." in word), "unknown")
 
 
 async def prepare_with(generator: str, endpoints: Sequence[str], folder: Path, *, replicas: int, keys: int) -> None:
-    """Have a generator make what the puts go into, as soon as the servers let it. Raises ``ChildFailed``."""
+    """Run a load generator with ``--prepare`` to create its stream or queue. Retry, then raise ``ChildFailed``."""
     words = ["--prepare", "--endpoints", ",".join(endpoints), "--replicas", str(replicas), "--keys", str(keys)]
     log_path = folder / "prepare.log"
     with trio.move_on_after(PREPARED_S_MAX):
@@ -60,8 +60,8 @@ async def prepare_with(generator: str, endpoints: Sequence[str], folder: Path, *
             if not done.returncode:
                 return
             await trio.sleep(_TRY_AGAIN_S)
-    said = log_path.read_text(errors="replace").strip().splitlines()[-1:]
-    raise ChildFailed(f"{generator} could not prepare the servers within {PREPARED_S_MAX:.0f} s: {''.join(said)}")
+    last_line = log_path.read_text(errors="replace").strip().splitlines()[-1:]
+    raise ChildFailed(f"{generator} could not prepare the servers within {PREPARED_S_MAX:.0f} s: {''.join(last_line)}")
 
 
 def generator_command(generator: str, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
@@ -83,7 +83,7 @@ async def measure_with(
     folder: Path,
     during: During | None,
 ) -> Measurement:
-    """Run a generator once and follow its window."""
+    """Run a compiled load generator for one measurement window, and return the result."""
     command = generator_command(generator, plan, endpoints, folder)
     with started(command.words, log_path=command.log_path, has_pipes=True) as child:
         return await follow_window(child, plan, system=system, servers=servers, during=during)

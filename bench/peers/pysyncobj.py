@@ -1,6 +1,6 @@
-"""Three PySyncObj nodes: everything in memory, the callers inside a node's process, batches sent each millisecond.
+"""Run PySyncObj as a system under test: in memory, with callers inside a node and a batch sent every millisecond.
 
-That is the library at its best: no client connection to pay for, and nothing ever written to disk.
+This is the library's fastest configuration, because it has no client connection and never writes to disk.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _START_S_MAX = 30.0
 
 
 class PySyncObjCluster(Cluster):
-    """A running one; each node answers ``role`` and ``load`` on its stdin."""
+    """A running PySyncObj cluster. Each node process accepts ``role`` and ``load`` requests on stdin."""
 
     def __init__(self, nodes: Mapping[str, Child]) -> None:
         self._nodes = nodes
@@ -37,9 +37,10 @@ class PySyncObjCluster(Cluster):
         return {name: child.pid for name, child in self._nodes.items()}
 
     async def leader(self, *, without: str = "") -> str:
-        """Ask the nodes in turn until one says it leads.
+        """Poll the nodes until one reports that it is the leader, and return its name.
 
-        Raises ``ChildFailed`` at once if it must be the one that the callers live in, which can't be asked.
+        The node that is generating load cannot be polled. If no other node is the leader, raise ``ChildFailed``
+        immediately.
         """
         with trio.move_on_after(_START_S_MAX):
             while True:
@@ -47,12 +48,12 @@ class PySyncObjCluster(Cluster):
                     if name not in (self._loading, without) and child.is_running and await _is_leading(child):
                         return name
                 if self._loading:
-                    raise ChildFailed(f"PySyncObj: no node but {self._loading} can lead, and the callers live in it")
+                    raise ChildFailed(f"PySyncObj: only {self._loading}, which generates the load, can be the leader")
                 await trio.sleep(0.1)
-        raise ChildFailed("PySyncObj: no node leads")
+        raise ChildFailed(f"PySyncObj: no leader was elected within {_START_S_MAX:.0f} s")
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Load from inside the leader, its fastest place; from inside a follower if the leader is to be killed."""
+        """Generate load inside the leader's process, which is fastest, or inside a follower in a failover trial."""
         leader = await self.leader()
         followers = [name for name, child in self._nodes.items() if name != leader and child.is_running]
         self._loading = followers[0] if during else leader
@@ -79,7 +80,7 @@ class PySyncObj(System):
     name = "pysyncobj"
     durability = "none: memory only, never synced"
     asked = "its leader, from inside its process"
-    needs_fresh_cluster = True  # its log stays in one list: a tenth of the speed after ten seconds of load
+    needs_fresh_cluster = True  # its log is one list; throughput drops to a tenth after ten seconds of load
 
     def missing(self) -> str | None:
         if importlib.util.find_spec("pysyncobj") is None:

@@ -1,9 +1,9 @@
-"""One PySyncObj node and, when asked, the callers that live in it.
+"""A process that runs one PySyncObj node and, on request, generates load inside it.
 
     python -m bench.peers.pysyncobj_node ADDRESS OTHER...
 
-One thread does everything: it drives the library by hand, so a caller never waits for another thread and nothing
-but the library costs CPU. Lines on stdin: ``{"do": "role"}`` and ``{"do": "load", "plan": {...}}``.
+A single thread calls the library's ``doTick`` and runs the callers, so there is no thread-switching overhead. Requests
+are JSON lines on stdin: ``{"do": "role"}`` and ``{"do": "load", "plan": {...}}``.
 """
 
 from __future__ import annotations
@@ -24,14 +24,17 @@ from bench.load.reply_log import AnswerLog
 
 _TICK_S = 0.001
 _PERIOD_S = 0.001
-"""How often the leader sends what has gathered. The library's default, 0.1 s, answers each caller ten times a second;
-sending at every call (``appendEntriesUseBatch=False``) costs a third of the throughput or more. This is its best."""
+"""Seconds between the leader's replication batches, tuned for PySyncObj's best throughput.
+
+The default of 0.1 s limits each caller to ten replies per second. Disabling batching (``appendEntriesUseBatch=False``)
+costs at least a third of the throughput.
+"""
 _FAILURE_PAUSE_S = 0.002
-_ASK_AGAIN_S = 0.3
+_RETRY_INTERVAL_S = 0.3
 
 
 class Map(SyncObj):  # type: ignore[misc]  # the library is untyped
-    """The state machine of the comparison: puts into a map."""
+    """A key-value map replicated by PySyncObj, equivalent to replog's ``PutMachine``."""
 
     def __init__(self, address: str, others: list[str]) -> None:
         # autoTick off: this process calls doTick itself. Everything not named is the library's default.
@@ -44,7 +47,7 @@ class Map(SyncObj):  # type: ignore[misc]  # the library is untyped
 
 
 class Load:
-    """Callers in a closed loop; each answer starts the next call from within the library's callback."""
+    """Closed-loop load for PySyncObj. Each completion callback starts the caller's next put."""
 
     def __init__(self, target: Map, plan: LoadPlan) -> None:
         self._target = target
@@ -55,12 +58,12 @@ class Load:
         self._failed: list[float] = []
 
     def wait_until_served(self) -> None:
-        """Put until one put is answered: what a follower forwards before all its links stand is lost for ever."""
+        """Retry a put until one succeeds. A put that a follower forwards before it is fully connected is lost."""
         answered: list[Any] = []
-        ask_again_at = 0.0
+        retry_at = 0.0
         while not any(error == FAIL_REASON.SUCCESS for error in answered):
-            if time.perf_counter() >= ask_again_at:
-                ask_again_at = time.perf_counter() + _ASK_AGAIN_S
+            if time.perf_counter() >= retry_at:
+                retry_at = time.perf_counter() + _RETRY_INTERVAL_S
                 self._target.put("key-000000", self._value, callback=lambda _result, error: answered.append(error))
             self._target.doTick(_TICK_S)
 
@@ -86,7 +89,7 @@ class Load:
         return on_answer
 
     def turn(self, now: float) -> bool:
-        """Call again for those that failed a moment ago, and open and close the window; True when all is over."""
+        """Restart failed callers and advance the measurement window. Return True once the result has been printed."""
         due = sum(at <= now for at in self._failed)
         del self._failed[:due]
         for _ in range(due):
@@ -95,7 +98,7 @@ class Load:
 
 
 def _command(timeout_s: float) -> dict[str, Any] | None:
-    """The next line of stdin, if there is one."""
+    """Return the next JSON request from stdin, or None if there is none. Exit the process at end of file."""
     if not select.select([sys.stdin], [], [], timeout_s)[0]:
         return None
     line = sys.stdin.readline()

@@ -1,6 +1,6 @@
-"""Three RabbitMQ nodes as Debian ships them: a quorum queue of three replicas, each message confirmed to its publisher.
+"""Run Debian's RabbitMQ as a system under test, with a replicated quorum queue and publisher confirms.
 
-There are no keys in a queue: it keeps as many messages as the others have keys, and drops its oldest for the next one.
+A queue has no keys. Its length is therefore limited to the other systems' key count, and it drops its oldest message.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 _COOKIE = "bench"
 _START_S_MAX = 180.0
 _KEYS = LoadPlan().keys
-_ASKING = """
+_STATUS_SCRIPT = """
 Ask = fun(Node, Module, Function, Words) -> rpc:call(Node, Module, Function, Words, 1000) end,
 Answer = fun
   ("leader", Node) ->
@@ -50,7 +50,7 @@ Loop = fun Again() ->
 end,
 Loop().
 """
-"""A hidden Erlang node that answers lines: RabbitMQ's own command takes two seconds of CPU for the same question."""
+"""Erlang code for a hidden node that answers status queries. RabbitMQ's own CLI needs 2 s of CPU per query."""
 
 
 @attrs.frozen
@@ -62,7 +62,7 @@ class _Node:
 
 
 class RabbitCluster(Cluster):
-    """A running one."""
+    """A running RabbitMQ cluster."""
 
     def __init__(self, members: list[_Node], asker: Child, folder: Path) -> None:
         self._members = members
@@ -75,17 +75,17 @@ class RabbitCluster(Cluster):
         return {member.name: member.child.pid for member in self._members}
 
     async def leader(self, *, without: str = "") -> str:
-        """Ask the nodes in turn until one says that it leads the queue."""
+        """Poll the nodes until one reports that it is the queue's leader, and return its name."""
         with trio.move_on_after(_START_S_MAX):
             while True:
                 for member in (each for each in self._members if each.name != without and each.child.is_running):
                     if member.erlang_name in await self._ask("leader", member):
                         return member.name
                 await trio.sleep(0.1)
-        raise ChildFailed("RabbitMQ: no node leads the queue")
+        raise ChildFailed(f"RabbitMQ: the queue elected no leader within {_START_S_MAX:.0f} s")
 
     async def wait_until_running(self, nodes: int) -> None:
-        """Until every node that was started is up and sees so many. Raises ``ChildFailed``."""
+        """Wait until every started node sees ``nodes`` running cluster members. Raise ``ChildFailed`` on timeout."""
         with trio.move_on_after(_START_S_MAX):
             while not all([await self._ask("running", member) == str(nodes) for member in self._members]):
                 for member in self._members:
@@ -99,12 +99,12 @@ class RabbitCluster(Cluster):
         self._asker.say(f"{self._questions} {question} {member.erlang_name}")
         async for line in self._asker.lines():
             number, _, answer = line.decode().strip().partition(" ")
-            if number == str(self._questions):  # not of a question that nobody waits for any more
+            if number == str(self._questions):  # skip replies to cancelled queries
                 return answer
-        raise ChildFailed("RabbitMQ: the Erlang node that asks the others has ended")
+        raise ChildFailed("RabbitMQ: the Erlang helper process for status queries has exited; see asker.log")
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Load on the leader of the queue alone, which saves RabbitMQ a hop; on the others if it is to fail."""
+        """Measure with clients on the queue's leader, which saves a hop, or on the followers in a failover trial."""
         leader = await self.leader()
         endpoints = [each.address for each in self._members if (each.name == leader) != bool(during)]
         return await measure_with(
@@ -140,7 +140,7 @@ class RabbitMQ(System):
         ports = zip(free_ports(len(hosts)), free_ports(len(hosts)), strict=True)
         with ExitStack() as stack:
             for host in dict.fromkeys([*hosts, LOOPBACK]):
-                # Erlang's name server; a node that found none would start one that outlives everybody.
+                # Start Erlang's name server. Otherwise a node would start its own, which outlives the benchmark.
                 command = [*host.enter, "epmd", "-port", str(epmd_port), "-address", host.address]
                 stack.enter_context(started(command, log_path=folder / "epmd.log"))
             asker = stack.enter_context(_asker(folder, epmd_port))
@@ -153,7 +153,7 @@ class RabbitMQ(System):
                     started([*host.enter, str(_SERVER)], log_path=folder / f"{short}.log", environment=environment)
                 )
                 members.append(_Node(short, name, f"{host.address}:{client_port}", child))
-                if len(members) in (1, len(hosts)):  # the others join the first one, side by side
+                if len(members) in (1, len(hosts)):  # the other nodes join the first one concurrently
                     await cluster.wait_until_running(len(members))
             await prepare_with(_GENERATOR, [members[0].address], folder, replicas=len(hosts), keys=_KEYS)
             await cluster.leader()
@@ -161,18 +161,18 @@ class RabbitMQ(System):
 
 
 def _environment(
-    folder: Path, name: str, host: Host, client_port: int, link_port: int, epmd_port: int, everybody: Sequence[str]
+    folder: Path, name: str, host: Host, client_port: int, link_port: int, epmd_port: int, node_names: Sequence[str]
 ) -> dict[str, str]:
-    """Names, addresses and folders: everything that decides speed and durability stays as shipped."""
+    """Write a node's configuration and return its environment. Speed and durability settings keep their defaults."""
     folder.mkdir()
     configuration = folder / "rabbitmq.conf"
-    peers = [f"cluster_formation.classic_config.nodes.{number} = {each}" for number, each in enumerate(everybody, 1)]
+    peers = [f"cluster_formation.classic_config.nodes.{number} = {each}" for number, each in enumerate(node_names, 1)]
     configuration.write_text(
         "\n".join([f"listeners.tcp.1 = {host.address}:{client_port}", "loopback_users = none", *peers, ""])
     )
     return {
         "HOME": str(folder),
-        "RUNNING_UNDER_SYSTEMD": "true",  # so that its script becomes the server instead of waiting for it
+        "RUNNING_UNDER_SYSTEMD": "true",  # makes the start script exec the server instead of forking it
         "RABBITMQ_NODENAME": name,
         "RABBITMQ_USE_LONGNAME": "true",
         "RABBITMQ_CONF_ENV_FILE": "/dev/null",
@@ -197,7 +197,7 @@ def _asker(folder: Path, epmd_port: int) -> AbstractContextManager[Child]:
         "-setcookie",
         _COOKIE,
         "-eval",
-        _ASKING,
+        _STATUS_SCRIPT,
     ]
     return started(
         command,

@@ -1,4 +1,4 @@
-"""Three ZooKeeper servers as Debian ships them: default settings, every write synced before it is answered."""
+"""Run Debian's ZooKeeper as a system under test, with its defaults: each write is fsynced before the reply."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ class _Server:
     child: Child
 
     def mode(self) -> str:
-        """``leader`` or ``follower``, as the server itself says; empty if it does not answer."""
+        """Return the mode that the server reports, ``leader`` or ``follower``, or an empty string if it does not
+        respond.
+        """
         try:
             with socket.create_connection((self.address, self.port), timeout=2.0) as connection:
                 connection.sendall(b"srvr")
@@ -46,7 +48,7 @@ class _Server:
 
 
 class ZooKeeperCluster(Cluster):
-    """A running one."""
+    """A running ZooKeeper ensemble."""
 
     def __init__(self, members: list[_Server], folder: Path) -> None:
         self._members = members
@@ -57,7 +59,7 @@ class ZooKeeperCluster(Cluster):
         return {member.name: member.child.pid for member in self._members}
 
     async def leader(self, *, without: str = "") -> str:
-        """Ask the servers in turn until all that run have a role and one of them leads."""
+        """Poll until every running server has a role and one is the leader, and return the leader's name."""
         with trio.move_on_after(_START_S_MAX):
             while True:
                 running = [member for member in self._members if member.child.is_running and member.name != without]
@@ -66,13 +68,13 @@ class ZooKeeperCluster(Cluster):
                 if leaders and all(modes.values()):
                     return leaders[0]
                 await trio.sleep(0.1)
-        raise ChildFailed("ZooKeeper: no server leads")
+        raise ChildFailed(f"ZooKeeper: no leader was elected within {_START_S_MAX:.0f} s")
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Load with the connections spread over all servers, as ZooKeeper's clients spread themselves.
+        """Measure with the connections spread over all servers, as is usual for ZooKeeper clients.
 
-        If the leader is to fail, only over those that stay: how long the cluster needs is wanted, not the session's
-        timeout of a client that was connected to it.
+        A failover trial connects only to the followers, so that it measures the election and not a client's session
+        timeout.
         """
         leader = await self.leader() if during else ""
         endpoints = [f"{member.address}:{member.port}" for member in self._members if member.name != leader]
@@ -92,12 +94,12 @@ class ZooKeeper(System):
     durability = "fsync on a quorum before the answer"
     asked = "all servers, of which followers pass a put on"
     is_compiled_while_it_runs = True
-    settles_s = 3.0  # its leader counts its followers once a tick, two seconds as shipped
-    stop_gap_s_max = 20.0  # its servers give a silent leader syncLimit ticks, ten seconds as shipped
+    settles_s = 3.0  # the leader checks its followers once per tick, 2 s by default
+    stop_gap_s_max = 20.0  # followers wait syncLimit ticks for an unresponsive leader, 10 s by default
 
     def missing(self) -> str | None:
         if shutil.which("java") is None:
-            return "no java here; run bench/peers/install.sh"
+            return "java is not installed; run bench/peers/install.sh"
         return missing_parts(_JAR, _GENERATOR)
 
     def version(self) -> str:
@@ -128,7 +130,7 @@ def _ensemble_lines(hosts: Sequence[Host]) -> str:
 
 
 def _write_configuration(data: Path, number: int, client: str, ensemble: str) -> Path:
-    """The timings of Debian's ``zoo.cfg``; the admin page is off, since three can't share its port."""
+    """Write a ``zoo.cfg`` with Debian's timings. The admin server is disabled, as the nodes cannot share its port."""
     address, port = client.split(":")
     data.mkdir()
     (data / "myid").write_text(f"{number}\n")

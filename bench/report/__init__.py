@@ -1,1 +1,1 @@
-"""What was measured, for people and for files: tables, result files, pictures."""
+"""Benchmark output: tables, result files and charts."""

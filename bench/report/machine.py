@@ -1,4 +1,4 @@
-"""The machine and versions a figure belongs to: without them it says nothing."""
+"""Describe the hardware and software versions that a benchmark ran on."""
 
 from __future__ import annotations
 
@@ -17,11 +17,10 @@ _PACKAGES = ("replog", "trio", "lmdb", "msgspec", "anyio", "crc32c")
 
 
 def describe_machine(folder: Path) -> dict[str, Any]:
-    """What a reader must know to judge a figure or to measure it again.
+    """Return the machine's CPU, memory, operating system, file system and initial load average.
 
-    Parameters
-    ----------
-    folder: where the measured clusters keep their data; its file system is part of the answer.
+    Args:
+        folder: The clusters' data directory, whose file system type is reported.
     """
     return {
         "cpu": _cpu_model(),
@@ -35,13 +34,13 @@ def describe_machine(folder: Path) -> dict[str, Any]:
 
 
 def describe_versions() -> dict[str, str]:
-    """Python, the packages on the hot path, and the commit of this tree."""
+    """Return the versions of Python and the performance-critical packages, and this checkout's commit."""
     versions = {name: _version_of(name) for name in _PACKAGES}
     return {"python": platform.python_version(), **versions, "git_commit": git_commit()}
 
 
 def _version_of(package: str) -> str:
-    """An interpreter that ``--python`` names may run this tree without having it installed."""
+    """Return a package's version, or ``not installed``. With ``--python``, replog may run without being installed."""
     try:
         return importlib.metadata.version(package)
     except importlib.metadata.PackageNotFoundError:
@@ -49,7 +48,7 @@ def _version_of(package: str) -> str:
 
 
 def one_line(machine: dict[str, Any]) -> str:
-    """The machine in a caption."""
+    """Return a one-line description of the machine for a chart caption."""
     return f"{machine['cores']} cores, {machine['memory_gib']:.0f} GiB, {machine['file_system']}, loopback"
 
 
@@ -68,7 +67,7 @@ def _system_name() -> str:
 
 
 def _file_system(folder: Path) -> str:
-    """Type of the file system ``folder`` is on: the longest mount point above it."""
+    """Return the type of the file system that holds ``folder``, from the longest matching mount point."""
     path = str(folder.resolve())
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     above = [words for words in mounts if path == words[1] or path.startswith(words[1].rstrip("/") + "/")]

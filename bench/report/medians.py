@@ -1,4 +1,4 @@
-"""Rows that were measured in several rounds, as one row each."""
+"""Combine the table rows of several rounds into rows of medians."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ Row = dict[str, Any]
 
 
 def median_rows(rows: Sequence[Row], keys: Sequence[str], *, ranged: str) -> list[Row]:
-    """The median of every number over the rows that agree in ``keys``, in the order in which they first came.
+    """Group the rows by ``keys`` and return the median of each numeric column, in order of first appearance.
 
-    Parameters
-    ----------
-    ranged: the figure whose lowest and highest are told too, in a column ``range``.
+    Args:
+        rows: One row per round and case.
+        keys: The columns that identify a case.
+        ranged: The column whose minimum and maximum are also reported, in a ``range`` column.
     """
     groups: dict[tuple[Any, ...], list[Row]] = {}
     for row in rows:

@@ -1,4 +1,4 @@
-"""Result files: everything that was measured, and everything needed to measure it again."""
+"""Write and read JSON result files, which hold a run's measurements and the settings needed to reproduce it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _FORM: dict[str, type] = {
     **dict.fromkeys(("machine", "systems", "settings"), dict),
     **dict.fromkeys(("summaries", "rounds", "facts"), list),
 }
-"""What pictures are drawn from."""
+"""The keys that the charts need in a result file, with their types."""
 
 
 @contextmanager
@@ -42,21 +42,22 @@ def result_file(
     systems: dict[str, dict[str, Any]] | None = None,
     ratios: Sequence[dict[str, Any]] = (),
 ) -> Iterator[None]:
-    """Write one result file; inside, the figures are shown, and then it is said where the file is.
+    """Write a result file, run the ``with`` block that prints the tables, then print the file's path.
 
-    Neither is lost with the other: a full disk takes no table, and a reader who has gone (``| head``) no file.
+    The two outputs are independent: the tables are printed even if the disk is full, and the file is written even if
+    stdout
+    is closed (``| head``).
 
-    Parameters
-    ----------
-    command: which measurement.
-    results: folder of result files, made if it is not there.
-    data: where the measured clusters kept their data.
-    settings: the options it was run with.
-    series: measured windows, summed up and each for itself.
-    facts: rows of measurements that are no load windows (a commit's cost, a recovery's time).
-    systems: version and durability of each system.
-    ratios: ratios between the series, with their confidence intervals.
-    failures: a sentence for each window that gave no result; whoever has none to give has not asked ``keep_found``.
+    Args:
+        command: The name of the benchmark.
+        results: The directory for result files, which is created if necessary.
+        data: The clusters' data directory.
+        settings: The options of the run.
+        failures: One message per failed measurement. It is required so that every benchmark uses ``keep_found``.
+        series: The load measurements, which are stored both as summaries and per round.
+        facts: Rows of other measurements, such as commit costs or recovery times.
+        systems: The version and durability guarantee of each system.
+        ratios: Ratios between the series, with their confidence intervals.
     """
     path = results / f"{datetime.now(UTC):%Y%m%dT%H%M%S}-{command}.json"
     try:
@@ -76,14 +77,14 @@ def result_file(
             "ratios": list(ratios),
             "failures": list(failures),
         }
-        _write_whole(path, json.dumps(finite(content), indent=1, default=str) + "\n")
+        _write_atomically(path, json.dumps(finite(content), indent=1, default=str) + "\n")
     finally:
         yield
     note(f"result file: {path}")
 
 
-def _write_whole(path: Path, text: str) -> None:
-    """All of it or nothing: half a file would be in the way of ``plot``."""
+def _write_atomically(path: Path, text: str) -> None:
+    """Write a file atomically by renaming, so that ``bench plot`` never finds a truncated result."""
     path.parent.mkdir(parents=True, exist_ok=True)
     partial = path.with_suffix(".partial")
     try:
@@ -94,35 +95,35 @@ def _write_whole(path: Path, text: str) -> None:
 
 
 def read_result(path: Path) -> dict[str, Any]:
-    """Read one; raises ``BenchError`` if it is not one that this version writes."""
+    """Read a result file. Raise ``BenchError`` if it is unreadable, incomplete or has another schema version."""
     try:
         content = json.loads(path.read_text())
     except (OSError, ValueError, RecursionError) as error:
         raise BenchError(f"{path} can't be read as a result file: {error}.") from error
     if not isinstance(content, dict):
-        raise BenchError(f"{path} is no result file.")
+        raise BenchError(f"{path} is not a result file: it must contain a JSON object.")
     if content.get("schema") != SCHEMA:
         raise BenchError(f"{path} has schema {content.get('schema')}, this version reads {SCHEMA}; measure again.")
     if lacking := [name for name, kind in _FORM.items() if not isinstance(content.get(name), kind)]:
-        raise BenchError(f"{path} is no whole result file: it lacks {', '.join(lacking)}.")
+        raise BenchError(f"{path} is an incomplete result file: it lacks {', '.join(lacking)}.")
     return content
 
 
 def latest_results(results: Path) -> dict[str, dict[str, Any]]:
-    """The newest result of each command in ``results``, without what is none."""
+    """Return each benchmark's newest result in the directory ``results``. Invalid files are reported and skipped."""
     found = {}
     for path in sorted(results.glob("*.json")):
         try:
             content = read_result(path)
         except BenchError as error:
-            note(f"left out: {error}")
+            note(f"skipped: {error}")
         else:
             found[content["command"]] = content
     return found
 
 
 def finite(value: Any) -> Any:
-    """JSON has no NaN: a percentile of nothing is null."""
+    """Recursively replace NaN and infinity with None, because JSON cannot represent them."""
     match value:
         case float() if not math.isfinite(value):
             return None

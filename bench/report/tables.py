@@ -1,4 +1,4 @@
-"""Measured series as tables for people and as lines for programs."""
+"""Print measurements as tables or as JSON lines."""
 
 from __future__ import annotations
 
@@ -20,23 +20,24 @@ _FIGURES = ("OPS/S", "RANGE", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS", "ERRORS"
 
 
 def number(value: float, digits: int = 0) -> str:
-    """A figure with thousands set apart; ``-`` if there is none."""
+    """Format a number with thousands separators, or return ``-`` if it is not finite."""
     return f"{value:,.{digits}f}" if math.isfinite(value) else "-"
 
 
 def milliseconds(value: float) -> str:
-    """Three significant digits: what the histogram knows."""
+    """Format milliseconds to about three significant digits, the precision of the latency histogram."""
     if not math.isfinite(value):
         return "-"
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}" if value >= 1 else f"{value:.2f}"
 
 
 def series_table(series: Sequence[Series], columns: Sequence[Column], *, title: str | None = None) -> Table:
-    """One row a series: what it was, then what it gave. CPU is in microseconds for one operation.
+    """Build a table with one row per series. The CPU columns are in microseconds per operation.
 
-    Parameters
-    ----------
-    columns: heading and text of what sets the rows apart.
+    Args:
+        series: The measurements.
+        columns: The heading and cell function of each leading column that identifies a row.
+        title: The title of the table.
     """
     headings = [heading for heading, _text in columns]
     numeric = [heading for heading in headings if heading not in ("SYSTEM", "LOAD")]
@@ -64,7 +65,7 @@ def _figures(series: Series) -> list[str]:
 def print_series(
     series: Sequence[Series], columns: Sequence[Column], *, is_json: bool, title: str | None = None
 ) -> None:
-    """A table on stdout, or one JSON object a line; remarks go to stderr."""
+    """Print the series on stdout as a table or JSON lines. Warn on stderr if the load generator was the bottleneck."""
     if is_json:
         for each in series:
             print_json(
@@ -86,7 +87,7 @@ def _settings(series: Series) -> dict[str, Any]:
 
 
 def print_facts(facts: Sequence[dict[str, Any]], *, is_json: bool, title: str | None = None) -> None:
-    """Rows that are no load windows: the keys are the headings, with underscores as spaces."""
+    """Print dictionaries as JSON lines, or as a table whose headings are derived from their keys."""
     if is_json:
         for fact in facts:
             print_json(finite(fact), is_line=True)

@@ -1,6 +1,6 @@
-"""What a backup and an archive cost the clients of a running shop, and how soon a new one begins with what was saved.
+"""Measure how a backup and log archiving affect the example shop's clients, and how long a restore takes.
 
-Backup, restore and archive are the commands that an operator types, in processes of their own.
+Backup, restore and archiving run through the ``replog`` command line in separate processes, as an operator runs them.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _POLL_S = 0.1
 
 @attrs.define(kw_only=True)
 class Saving:
-    """Seconds count from the opening of the window."""
+    """Timings and sizes of one backup and archiving run. Times are seconds since the start of the measurement."""
 
     begun_s: float = 0.0
     done_s: float = 0.0
@@ -46,7 +46,7 @@ class Saving:
 
 
 async def _replog(*words: object) -> dict[str, Any]:
-    """What the command prints for programs. Raises ``ChildFailed``."""
+    """Run a ``replog`` command with ``--json`` and return its parsed output. Raise ``ChildFailed`` if it fails."""
     command = python_command("replog", *map(str, words), "--json")
     done = await trio.run_process(command, capture_stdout=True, check=False)
     if done.returncode:
@@ -69,16 +69,19 @@ async def _archiving(cluster: replog.LocalCluster, folder: Path) -> AsyncIterato
 
 
 async def _a_follower(cluster: replog.LocalCluster) -> str:
-    """Its name."""
+    """Return the name of a node that is not the leader."""
     found = [await replog.ask_status(endpoint) for endpoint in cluster.endpoints]
     return next(status.node for status in found if status.role != "leader")
 
 
 async def measure_saving(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: bool) -> tuple[Saving, Measurement]:
-    """Save the shop in ``shop`` while orders are placed, and archive its log under the same load.
+    """Back up the shop and then archive its log, while clients place orders.
 
-    ``folder``: an empty one, for backup and archive. ``is_asked``: a node gives its state over the network, instead of
-    having it read in its directory.
+    Args:
+        plan: The client load.
+        shop: The data directory of the shop's cluster.
+        folder: An empty directory for the backup and the archive.
+        is_asked: Fetch the state from a node over the network instead of reading its data directory.
     """
     found = Saving()
     async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=shop) as cluster:
@@ -111,20 +114,20 @@ async def measure_saving(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
 
 
 async def measure_restoring(folder: Path) -> float:
-    """Seconds until a new node can begin with the backup in ``folder``."""
+    """Restore the backup in ``folder`` into a new data directory, and return the seconds that this took."""
     began_s = trio.current_time()
     await _replog("restore", folder / "shop.backup", folder / "n1", "--member", "n1=127.0.0.1:7101")
     return trio.current_time() - began_s
 
 
 async def _behind_slots(cluster: replog.LocalCluster) -> int:
-    """How far the archive is behind the log; it closes a segment a second here."""
+    """Return the number of applied slots that are not yet archived. The archiver closes a segment every second."""
     found = [await replog.ask_status(endpoint) for endpoint in cluster.endpoints]
     return max(status.applied_through for status in found) - max(status.archived_through for status in found)
 
 
 def saving_row(found: Saving, measured: Measurement, folder: Path) -> dict[str, Any]:
-    """Rates while nothing was saved, before and behind the backup; meanwhile; and while the log was archived."""
+    """Return the table row that compares throughput at baseline, during the backup and during archiving."""
     archiving = rate(measured, found.archive_begun_s, found.archive_ended_s)
     rest_s = found.rested_s - found.done_s
     usual = (

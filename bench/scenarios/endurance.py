@@ -1,8 +1,8 @@
-"""The long run: one load, a kill now and then, and what the replicas look like meanwhile.
+"""The soak test: constant load, periodic node kills, and samples of the replicas' resource use.
 
-Callers count (``load.counting``), so that every answer shows whether a command was lost or done twice. Servers are
-killed in turns, the one that leads and one that follows, and started again on their own directories. Every few seconds
-all are looked at from outside: memory, files, who leads under which ballot.
+Callers increment counters (``bench.load.counter_generator``), so every reply reveals a lost or duplicated command. The
+leader and a follower are killed alternately and restarted on their data directories. Every few seconds the test samples
+each replica's memory and file sizes, and the current leader and ballot.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from replog.client import ask_status
 
 MACHINE = "bench.load.count_machine:CountMachine"
 SAMPLES = 600
-"""Moments that a run is looked at, however long it is; never more often than each second."""
-_ASK_TIMEOUT_S = 1.0
+"""The number of samples that a run takes regardless of its length, but at most one per second."""
+_STATUS_TIMEOUT_S = 1.0
 _DOWN_S = 1.0
-"""How long a killed server stays away."""
+"""Seconds between killing a server and restarting it."""
 _AGREED_S_MAX = 30.0
 _STARTING_S_MAX = 60.0
 _MIB = 2**20
@@ -41,17 +41,19 @@ _BLOCK_BYTES = 512
 
 @attrs.frozen(kw_only=True)
 class Sample:
-    """All servers at one moment, each by its name; one that is down is not in it.
+    """One sample of the cluster during the soak test. The dictionaries are keyed by node name.
 
-    Parameters
-    ----------
-    at_s: after the load began.
-    leader: who leads; empty if nobody says so.
-    elections: ballots under which somebody was seen leading since the run began, without the first.
-    rss_mib: resident memory; the mapped files' pages are in it, which are the kernel's cache.
-    own_mib: without what is shared with files.
-    log_mib, state_mib: what the files of the two stores take on the disk.
-    commands, commits, slots: of the leader since it started.
+    Attributes:
+        at_s: Seconds since the load started.
+        leader: The leader's name, or empty if no node claims to be leader.
+        elections: The number of leader ballots observed since the start, not counting the first.
+        rss_mib: Resident memory of each running node, including the page cache of its memory-mapped files.
+        own_mib: Resident memory of each running node, without file-backed pages.
+        log_mib: Disk space used by the log store.
+        state_mib: Disk space used by the state store.
+        commands: Commands applied by the leader since its process started.
+        commits: Log commits made by the leader since its process started.
+        slots: Log records written by the leader since its process started.
     """
 
     at_s: float
@@ -68,11 +70,10 @@ class Sample:
 
 @attrs.frozen(kw_only=True)
 class Kill:
-    """One server that was killed.
+    """A record of one node kill during the soak test.
 
-    Parameters
-    ----------
-    back_s: seconds until it answered again, its pause included; None if the run ended before.
+    Attributes:
+        back_s: Seconds from the kill until the node responded again, or None if the run ended first.
     """
 
     at_s: float
@@ -83,15 +84,15 @@ class Kill:
 
 @attrs.define
 class Endurance:
-    """One run and what came of it.
+    """Runs the soak test and holds its results.
 
-    Parameters
-    ----------
-    kill_every_s: 0 for none.
-    intervals: what the load generator said of each, in order.
-    result: what it said at the end.
-    states_agree: whether all replicas ended with the same digest; None if they did not come to the same slot.
-    failures: a sentence for each kill after which nobody led, or the server did not come back in time.
+    Attributes:
+        kill_every_s: Seconds between node kills, or 0 for no kills.
+        intervals: The load generator's periodic reports, in order.
+        result: The load generator's final report.
+        states_agree: Whether all replicas ended with the same state digest, or None if they did not reach the same
+            slot.
+        failures: One message for each kill after which the election or the restart failed.
     """
 
     plan: LoadPlan
@@ -107,18 +108,18 @@ class Endurance:
     _began_s: float = 0.0
 
     def end_early(self) -> None:
-        """What was known when the last interval ended is the result; no counter has been read since."""
+        """Use the last periodic report as the result of an interrupted run, which skips the final counter check."""
         last = self.intervals[-1]
         self.plan = attrs.evolve(self.plan, seconds=last["at_s"])
         self.result = {**last, "unread": None, **self.result}
 
     @property
     def every_s(self) -> float:
-        """How often it is looked at."""
+        """Seconds between two samples of the cluster."""
         return max(1.0, self.plan.seconds / SAMPLES)
 
     async def run(self, folder: Path, step: Step) -> None:
-        """From a fresh cluster to the digests of the end. Raises ``ChildFailed`` if the generator gave no result."""
+        """Run the soak test on a new cluster. Raise ``ChildFailed`` if the load generator gives no result."""
         async with replog.local_cluster(
             replicas=self.replicas, state_machine=MACHINE, data_dir=folder / "replicas"
         ) as cluster:
@@ -127,10 +128,10 @@ class Endurance:
             with started(command, log_path=folder / "load.log", has_pipes=True) as child:
                 await self._follow(child, cluster, step)
             try:
-                await _start_all(cluster)  # one may have been killed when the run ended
+                await _start_all(cluster)  # a node may still be down from the last kill
             except replog.ReplogError as error:
                 self.failures.append(f"after the run: {error}")
-            self.states_agree = await _agree(cluster)
+            self.states_agree = await _digests_match(cluster)
 
     async def _follow(self, child: Child, cluster: replog.LocalCluster, step: Step) -> None:
         limit_s = self.plan.seconds + self.plan.deadline_s + FINAL_S_MAX + _STARTING_S_MAX
@@ -140,8 +141,8 @@ class Endurance:
                     match event.pop("event"):
                         case "began":
                             self._began_s = trio.current_time()
-                            nursery.start_soon(self._look_again_and_again, cluster, step)
-                            nursery.start_soon(self._kill_again_and_again, cluster)
+                            nursery.start_soon(self._sample_periodically, cluster, step)
+                            nursery.start_soon(self._kill_periodically, cluster)
                         case "interval":
                             self.intervals.append(event)
                         case "result":
@@ -153,20 +154,20 @@ class Endurance:
 
     # --- kills ---
 
-    async def _kill_again_and_again(self, cluster: replog.LocalCluster) -> None:
-        """The one that leads, then one that follows, and so on; the last one has time to come back."""
+    async def _kill_periodically(self, cluster: replog.LocalCluster) -> None:
+        """Kill the leader and a follower alternately, stopping before the end so that the last node can restart."""
         if not self.kill_every_s:
             return
         for number in range(1, math.ceil(self.plan.seconds / self.kill_every_s)):
             await trio.sleep_until(self._began_s + number * self.kill_every_s)
             try:
                 await self._kill_one(cluster, number)
-            except replog.ReplogError as error:  # the hour before it is not thrown away
+            except replog.ReplogError as error:  # keep the results collected so far
                 self.failures.append(f"kill {number}: {error}")
                 note(f"failed: {self.failures[-1]}")
 
     async def _kill_one(self, cluster: replog.LocalCluster, number: int) -> None:
-        await _start_all(cluster)  # one may not have come back the last time
+        await _start_all(cluster)  # the previous restart may have failed
         leader = await cluster.leader(timeout_s=_STARTING_S_MAX)
         followers = [name for name in cluster.pids if name != leader]
         is_leaders_turn = number % 2 or not followers
@@ -181,20 +182,20 @@ class Endurance:
         await cluster.start(server, timeout_s=_STARTING_S_MAX)
         self.kills[-1] = attrs.evolve(kill, back_s=trio.current_time() - self._began_s - kill.at_s)
 
-    # --- looking ---
+    # --- sampling ---
 
-    async def _look_again_and_again(self, cluster: replog.LocalCluster, step: Step) -> None:
+    async def _sample_periodically(self, cluster: replog.LocalCluster, step: Step) -> None:
         for number in range(math.floor(self.plan.seconds / self.every_s) + 1):
             await trio.sleep_until(self._began_s + number * self.every_s)
             self.samples.append(await self._sample(cluster))
             newest = self.samples[-1]
-            step(f"{newest.leader or 'nobody'} leads, {newest.elections} elections, {len(self.kills)} kills")
+            step(f"leader: {newest.leader or 'none'}, {newest.elections} elections, {len(self.kills)} kills")
 
     async def _sample(self, cluster: replog.LocalCluster) -> Sample:
         found: dict[str, replog.NodeStatus] = {}
         async with trio.open_nursery() as nursery:
             for name in cluster.pids:
-                nursery.start_soon(_ask, cluster, name, found)
+                nursery.start_soon(_collect_status, cluster, name, found)
         leading = [status for status in found.values() if status.role == "leader"]
         self._ballots.update(status.ballot for status in leading)
         memory = {name: _memory_mib(pid) for name, pid in sorted(cluster.pids.items())}
@@ -212,10 +213,10 @@ class Endurance:
             slots=counters.get("records", 0),
         )
 
-    # --- what came of it ---
+    # --- results ---
 
     def summary(self) -> dict[str, Any]:
-        """The figures of the whole run."""
+        """Return the summary statistics of the soak test."""
         own = [mib for sample in self.samples for mib in sample.own_mib.values()]
         disk = [sum(sample.log_mib.values()) + sum(sample.state_mib.values()) for sample in self.samples]
         leaders_killed = sum(kill.was_leading for kill in self.kills)
@@ -261,7 +262,7 @@ class Endurance:
 
     @property
     def is_right(self) -> bool:
-        """Whether nothing was lost or doubled, all could be read, all servers came back and have the same state."""
+        """Whether the test passed: all counters were read and correct, all nodes restarted, and their states match."""
         wrong = self.result["lost"] or self.result["doubled"] or self.result["unread"]
         return not wrong and not self.failures and self.states_agree is True
 
@@ -276,9 +277,9 @@ async def _start_all(cluster: replog.LocalCluster) -> None:
         await cluster.start(server, timeout_s=_STARTING_S_MAX)
 
 
-async def _ask(cluster: replog.LocalCluster, name: str, found: dict[str, replog.NodeStatus]) -> None:
+async def _collect_status(cluster: replog.LocalCluster, name: str, found: dict[str, replog.NodeStatus]) -> None:
     try:
-        found[name] = await ask_status(cluster.endpoint(name), timeout=_ASK_TIMEOUT_S)
+        found[name] = await ask_status(cluster.endpoint(name), timeout=_STATUS_TIMEOUT_S)
     except replog.ReplogError:
         return
 
@@ -292,7 +293,7 @@ def _memory_mib(pid: int) -> tuple[float, float]:
 
 
 def _files_mib(folder: Path) -> float:
-    """What all files below a folder take on the disk; one may go away while it is looked at."""
+    """Return the disk space used under a directory in MiB, ignoring files that are deleted during the scan."""
     blocks = 0
     for path in folder.rglob("*"):
         with contextlib.suppress(FileNotFoundError):
@@ -300,13 +301,13 @@ def _files_mib(folder: Path) -> float:
     return blocks * _BLOCK_BYTES / _MIB
 
 
-async def _agree(cluster: replog.LocalCluster) -> bool | None:
-    """Whether all replicas have the same digest at the same slot, once nothing is under way any more."""
+async def _digests_match(cluster: replog.LocalCluster) -> bool | None:
+    """Wait until all replicas have applied the same slot, and return whether their digests match. None on timeout."""
     with trio.move_on_after(_AGREED_S_MAX):
         while True:
             found: dict[str, replog.NodeStatus] = {}
             for name in cluster.nodes:
-                await _ask(cluster, name, found)
+                await _collect_status(cluster, name, found)
             if len(found) == len(cluster.nodes) and len({each.applied_through for each in found.values()}) == 1:
                 return len({each.digest for each in found.values()}) == 1
             await trio.sleep(0.1)

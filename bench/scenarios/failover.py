@@ -1,6 +1,6 @@
-"""How long clients wait when the leader fails: a load, a fault in the middle of it, the longest silence.
+"""Measure failover time: inject a leader fault under load and find the longest gap between replies.
 
-Each fault strikes a cluster of its own that has just settled, so that one sample owes nothing to the one before.
+Each trial uses a new cluster with a stable leader, so the trials are independent.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FAULT_KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
 FAULT_TITLES = {"kill": "kill -9", "stop": "SIGSTOP", "partition": "partition"}
 
 STRIKES_AFTER_S = 1.0
-"""From the opening of the window: the timeline shows what was before."""
+"""Seconds from the start of the measurement to the fault, so that the timeline shows normal throughput first."""
 STEP_S = 0.01
 REPLICAS = 3
 _LATE_S_MAX = 0.5
@@ -39,11 +39,10 @@ _LATE_S_MAX = 0.5
 
 @attrs.frozen(kw_only=True)
 class Strike:
-    """One fault and what clients saw of it.
+    """One failover trial: the injected fault and the clients' measurements.
 
-    Parameters
-    ----------
-    struck_at_s: seconds after the window opened.
+    Attributes:
+        struck_at_s: The time of the fault, in seconds since the start of the measurement.
     """
 
     kind: FaultKind
@@ -52,17 +51,17 @@ class Strike:
 
     @property
     def gap_ms(self) -> float:
-        """The longest time in which nobody was answered."""
+        """The longest time in which no caller received a reply, in milliseconds."""
         return self.measurement.longest_gap_ms
 
     @property
     def worst_wait_ms(self) -> float:
-        """The longest that one caller waited for an answer."""
+        """The highest latency of any completed operation, in milliseconds."""
         return self.measurement.latencies.max_ms
 
     @property
     def is_over(self) -> bool:
-        """Whether answers came again before the window closed."""
+        """Whether replies resumed before the measurement ended."""
         measured = self.measurement
         return measured.longest_gap_from_s + self.gap_ms / 1e3 < measured.seconds - 2 * STEP_S
 
@@ -78,46 +77,49 @@ class Strike:
 
 
 def missing_fault(kind: FaultKind) -> str | None:
-    """Why a fault can't be made here, or None."""
+    """Return the reason why this machine cannot inject the fault, or None if it can."""
     return missing_namespaces() if kind == "partition" else None
 
 
 async def strike(
     system: System, kind: FaultKind, plan: LoadPlan, folder: Path, *, network: Network | None = None
 ) -> Strike:
-    """Start a cluster, load it, hit its leader, and follow the load to its end.
+    """Run one failover trial: start a cluster, put load on it and inject a fault into its leader.
 
-    Parameters
-    ----------
-    network: where its servers live; needed for a partition.
+    Args:
+        system: The system under test.
+        kind: The fault to inject.
+        plan: The client load.
+        folder: The directory for the cluster's data.
+        network: The network namespaces to run the servers in. Required for a partition.
 
-    Raises
-    ------
-    ChildFailed: a process ended, the fault came late, or nobody was answered before it.
+    Raises:
+        ChildFailed: A process exited, the fault was injected late, or no request completed before the fault.
     """
     hosts = network.hosts if network else [LOOPBACK] * REPLICAS
     async with system.running(folder, hosts) as cluster:
         await wait_until_settled(cluster, system.settles_s)
-        hit = _Hit(cluster, kind, network)
+        injector = _FaultInjector(cluster, kind, network)
         try:
-            measured = await cluster.measure(_plan_for(system, kind, plan), during=hit)
-            if hit.failure is not None:
-                raise hit.failure
-            await cluster.leader(without=hit.struck)  # raises if it was not hit: then nobody else leads
+            measured = await cluster.measure(_plan_for(system, kind, plan), during=injector)
+            if injector.failure is not None:
+                raise injector.failure
+            # raises if no other server took over, which means that the fault had no effect
+            await cluster.leader(without=injector.struck)
         finally:
-            hit.undo()
-    found = Strike(kind=kind, struck_at_s=hit.struck_at_s, measurement=measured)
+            injector.undo()
+    found = Strike(kind=kind, struck_at_s=injector.struck_at_s, measurement=measured)
     _check(found)
     return found
 
 
 def _check(found: Strike) -> None:
-    """A gap means something only if the fault caused it."""
+    """Raise ``ChildFailed`` if the measured gap cannot be attributed to the injected fault."""
     if found.struck_at_s > STRIKES_AFTER_S + _LATE_S_MAX:
-        raise ChildFailed(f"the fault took {found.struck_at_s - STRIKES_AFTER_S:.1f} s to make")
+        raise ChildFailed(f"the fault was injected {found.struck_at_s - STRIKES_AFTER_S:.1f} s late")
     at = int(found.struck_at_s / STEP_S)
     if not sum(found.measurement.answers_per_10_ms[at // 2 : at]):
-        raise ChildFailed("nobody was answered before the fault")
+        raise ChildFailed("no request completed shortly before the fault, so the trial is invalid")
 
 
 def _plan_for(system: System, kind: FaultKind, plan: LoadPlan) -> LoadPlan:
@@ -125,8 +127,8 @@ def _plan_for(system: System, kind: FaultKind, plan: LoadPlan) -> LoadPlan:
     return attrs.evolve(plan, seconds=seconds + STRIKES_AFTER_S, has_timeline=True)
 
 
-class _Hit:
-    """The fault, made when it is called."""
+class _FaultInjector:
+    """An async callable that waits ``STRIKES_AFTER_S`` and then injects a fault into the current leader."""
 
     def __init__(self, cluster: Cluster, kind: FaultKind, network: Network | None) -> None:
         self._cluster = cluster
@@ -140,15 +142,15 @@ class _Hit:
         began_s = trio.current_time()
         await trio.sleep(STRIKES_AFTER_S)
         try:
-            leader = await self._cluster.leader()  # under load it may be another than before
+            leader = await self._cluster.leader()  # the leader may have changed under load
         except ChildFailed as error:
-            self.failure = error  # the load goes on to its end, and then it is raised
+            self.failure = error  # raised after the load has finished
             return
-        self._strike(leader)
+        self._inject(leader)
         self.struck = leader
         self.struck_at_s = trio.current_time() - began_s
 
-    def _strike(self, leader: str) -> None:
+    def _inject(self, leader: str) -> None:
         match self._kind:
             case "kill":
                 self._cluster.kill(leader)
@@ -159,7 +161,7 @@ class _Hit:
                 self._network.pull(self._network.hosts[list(self._cluster.servers).index(leader)])
 
     def undo(self) -> None:
-        """Let the next cluster find the network whole."""
+        """Heal any partition, so that the next trial can reuse the network."""
         if self._network is not None:
             for host in self._network.hosts:
                 self._network.plug(host)
@@ -168,7 +170,7 @@ class _Hit:
 async def strike_in_rounds(
     systems: Sequence[System], kinds: Sequence[FaultKind], plan: LoadPlan, folder: Path, *, rounds: int, step: Step
 ) -> tuple[list[Strike], list[str]]:
-    """Every system and fault once, then all again; returns the strikes and a sentence for each that failed."""
+    """Run one trial per system and fault in each round. Return the trials, and a message for each that failed."""
     strikes: list[Strike] = []
     failures: list[str] = []
     with (
@@ -178,25 +180,25 @@ async def strike_in_rounds(
         for number, kind, system in itertools.product(range(1, rounds + 1), kinds, systems):
             title = f"{system.name}, {FAULT_TITLES[kind]}, round {number}"
             step(title)
-            place = folder / f"{system.name}-{kind}-{number}"
+            trial_dir = folder / f"{system.name}-{kind}-{number}"
             try:
                 where = network if kind == "partition" else None
-                strikes.append(await _strike_or_again(system, kind, plan, place, where))
+                strikes.append(await _trial_with_retry(system, kind, plan, trial_dir, where))
             except ReplogError as error:
                 failures.append(f"{title}: {error}")
                 note(f"failed: {failures[-1]}")
     return strikes, failures
 
 
-async def _strike_or_again(
-    system: System, kind: FaultKind, plan: LoadPlan, place: Path, network: Network | None
+async def _trial_with_retry(
+    system: System, kind: FaultKind, plan: LoadPlan, trial_dir: Path, network: Network | None
 ) -> Strike:
-    """A strike that shows nothing is tried once more, on another fresh cluster."""
+    """Run a failover trial, and retry once on a new cluster if it gives no valid result."""
     try:
-        return await strike(system, kind, plan, _made(place), network=network)
+        return await strike(system, kind, plan, _made(trial_dir), network=network)
     except ChildFailed as error:
-        note(f"once more: {system.name}, {FAULT_TITLES[kind]}: {error}")
-    return await strike(system, kind, plan, _made(place.with_name(f"{place.name}-again")), network=network)
+        note(f"retrying: {system.name}, {FAULT_TITLES[kind]}: {error}")
+    return await strike(system, kind, plan, _made(trial_dir.with_name(f"{trial_dir.name}-again")), network=network)
 
 
 def _made(folder: Path) -> Path:
@@ -205,7 +207,7 @@ def _made(folder: Path) -> Path:
 
 
 def gap_rows(strikes: Sequence[Strike]) -> list[dict[str, Any]]:
-    """One row a system and fault: median and range of the gap, and the longest that any caller waited."""
+    """Return one row per system and fault, with the median and range of the gap and the highest latency."""
     groups: dict[tuple[str, FaultKind], list[Strike]] = {}
     for each in strikes:
         groups.setdefault((each.measurement.system, each.kind), []).append(each)

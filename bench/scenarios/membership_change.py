@@ -1,6 +1,6 @@
-"""What clients notice when the members of their cluster change: the pause of one change, and a dead node replaced.
+"""Measure how membership changes affect clients: the pause per change, and the replacement of a dead node.
 
-The load comes from a process of its own, as everywhere here; the changes are asked for beside it, as an operator would.
+A separate process generates the load, while this process requests the changes as an operator would.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from bench.replog_system import ReplogCluster
 from .prefill import fill_orders
 
 APART_S = 0.5
-"""From the end of one change to the next."""
+"""Seconds between the end of one membership change and the start of the next."""
 _SLACK_S = 0.05
-"""The two processes agree on the time only so far; a pause a little earlier or later is a change's."""
+"""Tolerance for the timing offset between this process and the load generator when matching pauses to changes."""
 _BEFORE_S = 5.0
-_LOOK_AGAIN_S = 0.1
+_POLL_INTERVAL_S = 0.1
 _CATCH_UP_S = 120.0
 
 
 @attrs.frozen(kw_only=True)
 class Change:
-    """One change of members under load.
+    """The timings of one membership change under load.
 
-    Parameters
-    ----------
-    at_s, done_s: when it was asked for and when the client was told, in seconds after the window opened.
-    was_leader: whether the one that lost its vote led.
-    pause_ms: the longest time around it in which no caller at all was answered.
-    usual_ms: the same over as long a time before it, when nothing changed.
+    Attributes:
+        at_s: When the change was requested, in seconds since the start of the measurement.
+        done_s: When the request returned, on the same scale.
+        was_leader: Whether the demoted voter was the leader.
+        pause_ms: The longest gap between replies during the change.
+        usual_ms: The longest gap in an equally long period before the change, as a baseline.
     """
 
     at_s: float
@@ -54,21 +54,21 @@ class Change:
 
 
 def measured_by(cluster: replog.LocalCluster) -> ReplogCluster:
-    """The cluster as load generators see it; those that join later are found by their clients."""
+    """Wrap a local cluster for the load generator. Clients discover nodes that join later by themselves."""
     endpoints = {name: cluster.endpoint(name) for name in cluster.nodes}
     pids = dict(cluster.pids)
     return ReplogCluster(endpoints, lambda: pids, cluster.folder, "replog")
 
 
 async def measure_pauses(plan: LoadPlan, changes: int, folder: Path) -> tuple[list[Change], Measurement]:
-    """Let a fourth node take the place of one of three voters, and the next one that of the next, under load."""
+    """Repeatedly swap a learner with one of three voters under load, and measure the pause of each change."""
     async with replog.local_cluster(state_machine="bench.load.put_machine:PutMachine", data_dir=folder) as cluster:
         await cluster.join(is_learner=True)
         under_load = measured_by(cluster)
         await wait_until_settled(under_load, 1.0)
         found: list[Change] = []
 
-        async def change_again_and_again() -> None:
+        async def change_repeatedly() -> None:
             began_s = trio.current_time()
             async with cluster.client(name="changes") as client:
                 while len(found) < changes:
@@ -76,7 +76,7 @@ async def measure_pauses(plan: LoadPlan, changes: int, folder: Path) -> tuple[li
                     found.append(await _exchange(client, began_s))
 
         plan = attrs.evolve(plan, seconds=changes * (APART_S + 0.1) + 1.0, has_timeline=True)
-        measured = await under_load.measure(plan, during=change_again_and_again)
+        measured = await under_load.measure(plan, during=change_repeatedly)
     return [
         attrs.evolve(change, pause_ms=_pause_ms(change, measured), usual_ms=_pause_ms(change, measured, APART_S / 2))
         for change in found
@@ -84,7 +84,7 @@ async def measure_pauses(plan: LoadPlan, changes: int, folder: Path) -> tuple[li
 
 
 async def _exchange(client: replog.Client, began_s: float) -> Change:
-    """The voter that has been one for longest gives its place to the learner."""
+    """Promote the learner and demote one voter, which is chosen by the membership version."""
     members = await client.members()
     leader = (await client.status()).leader
     leaves, comes = members.voters[members.version % len(members.voters)], members.learners[0]
@@ -101,7 +101,7 @@ def _pause_ms(change: Change, measured: Measurement, earlier_s: float = 0.0) -> 
 
 
 def pause_rows(changes: Sequence[Change], measured: Measurement) -> list[dict[str, Any]]:
-    """All changes, and those of them that cost the leader its vote."""
+    """Return two table rows: one for all membership changes, and one for those that demoted the leader."""
     groups = {"any voter": list(changes), "of them the leader": [change for change in changes if change.was_leader]}
     return [
         {
@@ -121,7 +121,7 @@ def pause_rows(changes: Sequence[Change], measured: Measurement) -> list[dict[st
 
 @attrs.define(kw_only=True)
 class Replacement:
-    """A dead node replaced under load. Times are in seconds after the window opened, 0 where it did not come so far."""
+    """Timings of replacing a dead node, in seconds since the start of the measurement; 0 for a step not reached."""
 
     killed_s: float = 0.0
     answers_s: float = 0.0
@@ -131,9 +131,9 @@ class Replacement:
 
 
 def fill_shop(folder: Path, orders: int) -> Path:
-    """Make a cluster below ``folder`` whose shop has so many orders, unless one is there from the last time.
+    """Return the data directory of a shop cluster with ``orders`` orders, creating it under ``folder`` if necessary.
 
-    It gets its name when it is full: the next run would take one whose filling was interrupted for a whole one.
+    The directory gets its final name only when it is full, so that a later run never reuses a partly filled shop.
     """
     shop = folder / f"shop-{orders}"
     if not shop.exists():
@@ -150,11 +150,11 @@ async def _fill_shop(folder: Path, orders: int) -> None:
 
 
 async def measure_replacement(plan: LoadPlan, folder: Path) -> tuple[Replacement, Measurement]:
-    """Kill a follower of the cluster in ``folder``; let a new node join and take its place."""
+    """Kill a follower of the cluster in ``folder`` under load, replace it with a new node, and time each step."""
     async with replog.local_cluster(state_machine="shop_sm:Shop", data_dir=folder) as cluster:
         async with cluster.client(name="before") as client:
             for name in (await client.members()).learners:
-                await cluster.remove(name)  # of a run that was interrupted
+                await cluster.remove(name)  # left over from an interrupted run
         await wait_until_healthy(cluster)
         under_load = measured_by(cluster)
         await wait_until_settled(under_load, 1.0)
@@ -182,18 +182,18 @@ async def measure_replacement(plan: LoadPlan, folder: Path) -> tuple[Replacement
 
 
 async def wait_until_healthy(cluster: replog.LocalCluster) -> float:
-    """What ``replog status`` calls so; returns the size of the state in MiB."""
+    """Wait until ``replog status`` reports a healthy cluster, and return the first member's disk usage in MiB."""
     words = ["status", "--json", "--endpoints", ",".join(cluster.endpoints)]
     while True:
         done = await trio.run_process(python_command("replog", *words), capture_stdout=True, check=False)
         report = json.loads(done.stdout)
         if report["verdict"] == "healthy":
             return float(report["members"][0]["disk_bytes"]) / 2**20
-        await trio.sleep(_LOOK_AGAIN_S)
+        await trio.sleep(_POLL_INTERVAL_S)
 
 
 def replacement_row(found: Replacement, measured: Measurement, orders: int) -> dict[str, Any]:
-    """Times count from the kill; the rates are those before it, and from then until the cluster was healthy."""
+    """Return the table row of a node replacement: times since the kill, and throughput before and during it."""
     meanwhile = rate(measured, found.killed_s, found.healthy_s)
     before = rate(measured, 0.0, found.killed_s)
     return {
@@ -211,7 +211,7 @@ def replacement_row(found: Replacement, measured: Measurement, orders: int) -> d
 
 
 def rate(measured: Measurement, first_s: float, last_s: float) -> float:
-    """Answers a second in a part of the window. Raises ``BenchError`` if it had closed before."""
+    """Return the replies per second between two times. Raise ``BenchError`` if the measurement ended earlier."""
     if last_s > measured.seconds:
         raise BenchError(f"the window closed after {measured.seconds:.0f} of {last_s:.0f} s; give more --seconds.")
     steps = measured.answers_per_10_ms[int(first_s * 100) : int(last_s * 100)]

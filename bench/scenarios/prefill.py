@@ -1,4 +1,4 @@
-"""Brings a cluster of ours to a size: commands in its log, keys in its state, sessions in its table."""
+"""Fill a replog cluster with commands, keys or sessions before a measurement."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _CALLERS = 4
 _COMMANDS_A_CALL = 256
 _SESSIONS_A_PROCESS = 200
 _TIMEOUT_S = 60.0
-_ASK_AGAIN_S = 0.01
+_POLL_INTERVAL_S = 0.01
 
 
 async def fill_commands(endpoints: Sequence[str], count: int, *, keys: int, value_bytes: int) -> None:
-    """Run ``count`` puts that go through ``keys`` keys again and again."""
+    """Submit ``count`` puts that cycle through ``keys`` distinct keys."""
     value = b"v" * value_bytes
     payloads = (encode_put(key_name(number % keys), value) for number in range(count))
     async with replog.connect(endpoints) as client, trio.open_nursery() as nursery:
@@ -35,7 +35,7 @@ async def fill_commands(endpoints: Sequence[str], count: int, *, keys: int, valu
 
 
 async def fill_orders(endpoints: Sequence[str], count: int) -> None:
-    """Place ``count`` orders of three lines in the shop that runs there, beside those that it has."""
+    """Add ``count`` three-line orders to the shop that runs at ``endpoints``."""
     async with replog.connect(endpoints) as client:
         await prepare(client, LoadPlan(work="order"))
         payloads = orders(count)
@@ -50,7 +50,7 @@ async def _submit_all(client: replog.Client, payloads: Iterator[bytes]) -> None:
 
 
 async def fill_sessions(endpoints: Sequence[str], count: int, log_path: Path) -> None:
-    """Leave ``count`` open sessions behind, as clients do whose processes are killed."""
+    """Leave ``count`` sessions open in the cluster, as killed client processes do."""
     for first in range(0, count, _SESSIONS_A_PROCESS):
         some = min(_SESSIONS_A_PROCESS, count - first)
         command = python_command("bench.scenarios.prefill", "--endpoints", ",".join(endpoints), "--sessions", str(some))
@@ -61,7 +61,7 @@ async def fill_sessions(endpoints: Sequence[str], count: int, log_path: Path) ->
 
 
 async def open_sessions_and_die(endpoints: Sequence[str], count: int) -> None:
-    """One put from each of many clients, none of which says goodbye."""
+    """Submit one put from each of ``count`` clients, then exit the process without closing their sessions."""
     async with trio.open_nursery() as nursery:
         for _ in range(count):
             nursery.start_soon(_put_and_stay, endpoints, ready := trio.Event())
@@ -77,7 +77,7 @@ async def _put_and_stay(endpoints: Sequence[str], ready: trio.Event) -> None:
 
 
 async def wait_until_applied(endpoint: str, through: int, *, timeout_s: float = 600.0) -> replog.NodeStatus:
-    """Until one node has applied slot ``through``; returns what it then says of itself. Raises ``ChildFailed``."""
+    """Wait until a node has applied slot ``through``, and return its status. Raise ``ChildFailed`` on timeout."""
     with trio.move_on_after(timeout_s):
         async with replog.connect([endpoint]) as client:
             while True:
@@ -87,7 +87,7 @@ async def wait_until_applied(endpoint: str, through: int, *, timeout_s: float = 
                     continue
                 if status.applied_through >= through:
                     return status
-                await trio.sleep(_ASK_AGAIN_S)
+                await trio.sleep(_POLL_INTERVAL_S)
     raise ChildFailed(f"{endpoint} has not applied slot {through:,} after {timeout_s:.0f} s")
 
 

@@ -1,1 +1,1 @@
-"""Pictures of result files; each is drawn twice, for light and for dark pages."""
+"""Charts of benchmark result files, each drawn in a light and a dark theme."""

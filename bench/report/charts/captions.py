@@ -1,4 +1,4 @@
-"""The words under a picture: what machine, which versions, how it was measured."""
+"""Chart captions that state the machine, the software versions and the measurement method."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Result = dict[str, Any]
 
 
 def machine_line(result: Result) -> str:
-    """The machine, the interpreter and how it was built, and the versions of everything in the picture."""
+    """Return the caption line with the machine, the Python build and the version of each system."""
     versions = dict.fromkeys(
         f"{_product(name)} {_short(about['version'])}" for name, about in result["systems"].items()
     )
@@ -21,22 +21,22 @@ def machine_line(result: Result) -> str:
 
 
 def _product(system: str) -> str:
-    """What a version is of: two ways to run the same program are one product."""
+    """Return a system's product name without its variant, such as ``NATS`` for ``nats-always``."""
     return SYSTEM_TITLES.get(system, system).split(",")[0].removesuffix(" 3.5")
 
 
 def durability_line(result: Result) -> str:
-    """What is on disk when each system answers."""
+    """Return the caption line that states each system's durability guarantee."""
     return f"Durable when answered: {_grouped(result, 'durability')}"
 
 
 def asked_line(result: Result) -> str:
-    """Whom the clients of each system are connected to."""
+    """Return the caption line that states which servers each system's clients connect to."""
     return f"Asked: {_grouped(result, 'asked')}"
 
 
 def _grouped(result: Result, key: str) -> str:
-    """What is said of the systems, and of which: ``etcd, ZooKeeper: fsync on a quorum before the answer``."""
+    """Group the systems by their value for ``key``: ``etcd / ZooKeeper: fsync on a quorum before the answer``."""
     groups: dict[str, list[str]] = {}
     for name, about in result["systems"].items():
         groups.setdefault(about.get(key, "not recorded"), []).append(SYSTEM_TITLES.get(name, name))
@@ -44,18 +44,18 @@ def _grouped(result: Result, key: str) -> str:
 
 
 def interpreter_line(result: Result) -> str:
-    """What ran the replicas, and whether it was built with the profile of a run."""
+    """Return the Python version of the run, and whether it was built with profile-guided optimization."""
     build = result.get("interpreter")
     return Build(**build).words if build else f"Python {result['versions']['python']}, its build not recorded"
 
 
 def _short(version: str) -> str:
-    """Without Debian's revision, which says nothing about speed."""
+    """Strip the Debian revision and any build suffix from a version string."""
     return version.split("-")[0].split("+")[0]
 
 
 def rounds_line(result: Result, *more: str) -> str:
-    """How it was measured, and what a figure is where there are several rounds (``Series``)."""
+    """Return the caption line with the number and length of the rounds, and how they are aggregated."""
     count, seconds = result["settings"]["rounds"], f"{result['settings']['seconds']:g} s"
     if count == 1:
         return " · ".join([f"one round of {seconds}", *more])

@@ -1,4 +1,4 @@
-"""Pictures of ``bench compare``."""
+"""Charts for ``bench compare``."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 _PERCENTS = tuple(100 * (1 - 10 ** (-step / 10)) for step in range(41))
-"""Evenly spaced on the axis of nines, from the fastest put to 99.99 %."""
+"""The percentiles to plot, from 0 to 99.99, evenly spaced on a logarithmic axis of nines."""
 _TICKS = {50: "50 %", 90: "90 %", 99: "99 %", 99.9: "99.9 %", 99.99: "99.99 %"}
 
 _LABELS_MAX = 24
-"""Points of one picture that are all labelled."""
+"""The largest number of points in a chart for which every point gets a label."""
 
 Line = tuple[str, int, str]
-"""System, connections, title."""
+"""One line of a chart, as (system name, number of connections, legend title)."""
 
 
 def charts(result: Result) -> Iterator[Chart]:
-    """All that its data allows."""
+    """Yield the throughput, percentile and CPU charts if the result contains measurements."""
     if result["summaries"]:
         yield Chart("compare-throughput-latency", lambda theme: _throughput_latency(result, theme))
         yield Chart("compare-percentiles", lambda theme: _percentiles(result, theme))
@@ -46,7 +46,7 @@ def _caption(result: Result) -> str:
 
 
 def _lines(result: Result) -> list[Line]:
-    """Ours once for each number of connections that has several points, or that is the largest."""
+    """Return one line per system. replog gets one for its most connections, and one for a single connection."""
     rows = result["summaries"]
     systems = dict.fromkeys(row["system"] for row in rows)
     lines: list[Line] = []
@@ -65,7 +65,7 @@ def _lines(result: Result) -> list[Line]:
 
 
 def _points(rows: Sequence[dict[str, Any]], line: Line) -> list[dict[str, Any]]:
-    """A caller alone has one connection whatever the others have, so that point belongs to every line of ours."""
+    """Return the summary rows on a line. The one-caller row belongs to every line of its replog variant."""
     system, connections, _title = line
     mine = [row for row in rows if row["system"] == system and row["ops_per_s"]]
     if connections > 1:
@@ -98,7 +98,7 @@ def _throughput_latency(result: Result, theme: Theme) -> Figure:
         axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _at: f"{value:,.0f}"))
         _frame(axes, result)
         plain_log_ticks(axes, which="y")
-    figure.draw_without_rendering()  # what comes next has to know where everything is
+    figure.draw_without_rendering()  # label placement needs the final layout
     for axes, key in zip(all_axes[0], ("p50_ms", "p99_ms"), strict=True):
         _label_points(axes, result, lines, key, theme)
     return figure
@@ -115,10 +115,10 @@ def _draw_line(axes: Axes, points: Sequence[dict[str, Any]], key: str, line: Lin
 
 
 def _label_points(axes: Axes, result: Result, lines: Sequence[Line], key: str, theme: Theme) -> None:
-    """How many puts were under way; a point that two lines share is labelled once.
+    """Label each point with its number of puts in flight. A point shared by two lines is labelled once.
 
-    Where there are many points, those between the first and the last of a peer's line are left to the reader: all lines
-    have the same numbers, which ours shows.
+    In a crowded chart, only the first line is fully labelled and the others only at their ends, as all use the same
+    values.
     """
     labels: dict[tuple[float, float], Label] = {}
     drawn = []
@@ -171,14 +171,14 @@ def _percentiles(result: Result, theme: Theme) -> Figure:
 
 
 def _nines(percent: float) -> float:
-    """How rare what lies beyond is: 90 % is 1, 99 % is 2."""
+    """Convert a percentile to its number of nines: 90 gives 1, and 99 gives 2."""
     import math
 
     return -math.log10(1 - percent / 100)
 
 
 def _usual_clients(result: Result) -> int:
-    """256 if it was measured, or the number next to it at which most systems were."""
+    """Return 256 if that concurrency was measured, otherwise the nearest one among those with the most rows."""
     counts = Counter(int(row["clients"]) for row in result["summaries"])
     most = max(counts.values())
     return min((each for each in counts if counts[each] == most or each == 256), key=lambda each: abs(each - 256))
@@ -227,7 +227,7 @@ def _draw_bar(axes: Axes, height: int, line: Line, row: dict[str, Any], theme: T
 
 
 def bar_parts(row: dict[str, Any]) -> list[tuple[float, float]]:
-    """Width and opacity of each part. Together as long as the label says: of the parts' medians that is not the sum."""
+    """Return the width and opacity of each segment of a CPU bar, scaled because medians do not add up to the total."""
     parts = [*((float(each), 1.0) for each in row["server_cpu_us_per_op"]), (float(row["client_cpu_us_per_op"]), 0.4)]
     scale = row["cpu_us_per_op"] / (sum(width for width, _ in parts) or 1.0)
     return [(width * scale, alpha) for width, alpha in parts]

@@ -1,4 +1,4 @@
-"""Pictures of ``bench steady``."""
+"""Charts for ``bench steady``."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _SIZES = {
 }
 _MANY_KILLS = 20
 _WIDE = 1.13
-"""How much longer the axis of time is than the run: names stand at the lines' ends."""
+"""The length of the time axis relative to the run, which leaves space for labels at the ends of the lines."""
 
 
 def charts(result: Result) -> Iterator[Chart]:
-    """One page of panels over one axis of time."""
+    """Yield the soak test's chart, which has several panels on one time axis, if the result contains data."""
     if result["facts"] and result["facts"][0].get("intervals"):
         yield Chart("steady", lambda theme: _steady(result, theme))
 
@@ -62,7 +62,7 @@ def _steady(result: Result, theme: Theme) -> Figure:
 
 
 def span(seconds: float) -> str:
-    """A length of time as a title says it."""
+    """Format a duration in hours, minutes or seconds for a chart title."""
     if seconds >= _HOUR_S:
         hours = seconds / _HOUR_S
         return "An hour" if hours == 1 else f"{hours:.3g} hours"
@@ -108,7 +108,7 @@ def _per_server(axes: Axes, facts: dict[str, Any], key: str, title: str, unit_s:
 
 
 def _ends(facts: dict[str, Any], key: str, unit_s: float, theme: Theme) -> list[tuple[float, float, str, str]]:
-    """The newest figure of each server, for the name at its line's end."""
+    """Return the position, text and colour of the label at the end of each server's line."""
     ends = []
     for number, server in enumerate(_servers(facts)):
         there = [(x, y) for x, y in _line(facts, server, key, unit_s) if not math.isnan(y)]
@@ -119,7 +119,7 @@ def _ends(facts: dict[str, Any], key: str, unit_s: float, theme: Theme) -> list[
 
 
 def _line(facts: dict[str, Any], server: str, key: str, unit_s: float) -> list[tuple[float, float]]:
-    """One server over time; where it was down there is a gap."""
+    """Return one server's (time, value) points. A missing sample is NaN, which leaves a gap in the line."""
     keys = ("log_mib", "state_mib") if key == "disk_mib" else (key,)
     return [
         (sample["at_s"] / unit_s, sum(sample[each].get(server, math.nan) for each in keys))

@@ -1,4 +1,4 @@
-"""Pictures of ``bench failover``."""
+"""Charts for ``bench failover``."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _HEADINGS = {
 
 
 def charts(result: Result) -> Iterator[Chart]:
-    """The timelines, if there are any."""
+    """Yield the chart of throughput around each fault, if the result contains any trials."""
     if result["facts"]:
         yield Chart("failover-timelines", lambda theme: _timelines(result, theme))
 
@@ -71,7 +71,7 @@ def _timelines(result: Result, theme: Theme) -> Figure:
 
 
 def _shade_unmeasured(axes: Axes, found: Sequence[dict[str, Any]], theme: Theme) -> None:
-    """White where nobody measured would look like no answers. A column is as wide as its longest gap."""
+    """Shade the time after a panel's measurement ended, which would otherwise look like zero throughput."""
     end_s = ended_s(_typical(found)) if found else -_BEFORE_S
     left, right = axes.get_xlim()
     if end_s < right:
@@ -84,7 +84,7 @@ def _shade_unmeasured(axes: Axes, found: Sequence[dict[str, Any]], theme: Theme)
 
 
 def ended_s(fact: dict[str, Any]) -> float:
-    """When its measurement ended, in seconds after the fault."""
+    """Return the time at which a trial's measurement ended, in seconds after the fault."""
     return float(len(fact["answers_per_10_ms"]) * STEP_S - fact["struck_at_s"])
 
 
@@ -98,7 +98,7 @@ def _typical(found: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _width_s(facts: Sequence[dict[str, Any]], kind: str) -> float:
-    """Long enough for the longest gap of all systems and what comes after it."""
+    """Return the end of the time axis for a fault: the longest median gap of any system, plus a margin."""
     gaps = [_typical(_of(facts, system, kind))["gap_ms"] for system in {f["system"] for f in facts}
             if _of(facts, system, kind)]  # fmt: skip
     return float(max(gaps)) / 1e3 + _AFTER_S

@@ -1,4 +1,4 @@
-"""Pictures of ``bench scale``, ``bench recovery``, ``bench latency`` and ``bench throughput``."""
+"""Charts for ``bench scale``, ``bench recovery``, ``bench latency`` and ``bench throughput``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LATENCIES = {"p50_ms": "median", "p99_ms": "99 %", "p999_ms": "99.9 %", "max_ms
 
 
 def scale_charts(result: Result) -> Iterator[Chart]:
-    """Cost of a command against everything that grows."""
+    """Yield the chart of CPU per put and throughput for each log, session, state and cluster size."""
     if result["summaries"]:
         yield Chart("scale-cost", lambda theme: _scale(result, theme))
 
@@ -46,7 +46,7 @@ def _scale(result: Result, theme: Theme) -> Figure:
             )  # fmt: skip
         axes.set_title(name, loc="left", fontsize=10.5)
         axes.set_xlim(0, max(values) * 1.38)
-        axes.set_xticks([])  # each bar has its number, and those of a narrow axis run into one another
+        axes.set_xticks([])  # each bar is labelled, and ticks would overlap on a narrow axis
         axes.grid(visible=False)
         axes.set_ylim(-0.6, len(rows) - 0.4)
     grid[0][0].set_yticks(range(len(rows)), [row["label"] for row in rows], color=theme.text)
@@ -54,7 +54,7 @@ def _scale(result: Result, theme: Theme) -> Figure:
 
 
 def recovery_charts(result: Result) -> Iterator[Chart]:
-    """Time until a replica is back against what it has to make up for."""
+    """Yield the chart of a replica's recovery time against the number of commands."""
     if any(fact["kind"] in _RECOVERIES for fact in result["facts"]):
         yield Chart("recovery-time", lambda theme: _recovery(result, theme))
 
@@ -96,7 +96,7 @@ def _median_s(facts: Sequence[dict[str, Any]], kind: str, size: int) -> float:
 
 
 def latency_charts(result: Result) -> Iterator[Chart]:
-    """Latency at given rates."""
+    """Yield the chart of latency percentiles against the arrival rate."""
     if any(row["ops_per_s"] for row in result["summaries"]):
         yield Chart("latency-at-rate", lambda theme: _latency(result, theme))
 
@@ -125,7 +125,7 @@ def _latency(result: Result, theme: Theme) -> Figure:
 
 
 def throughput_charts(result: Result) -> Iterator[Chart]:
-    """Every load of the table as one bar."""
+    """Yield the bar chart of throughput, with one bar per workload."""
     if result["summaries"]:
         yield Chart("throughput", lambda theme: _throughput(result, theme))
 

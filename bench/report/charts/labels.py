@@ -1,4 +1,4 @@
-"""Labels at points: each beside its own, on no other label and no other point, and off the lines where that can be."""
+"""Place labels next to a chart's data points, avoiding other labels, points and lines where possible."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ _DISTANCES = (7.0, 12.0, 17.0, 24.0)
 _DIRECTIONS = ((0, 1), (0, -1), (1, 0), (-1, 0), (0.8, 0.8), (-0.8, 0.8), (0.8, -0.8), (-0.8, -0.8))
 _LINE_STEPS = 40
 _MARK = 3.5
-"""Half the size of a point's mark."""
+"""Half the size of a data point's marker, in typographic points."""
 
 Place = tuple[float, float]
 
 
 @attrs.frozen
 class Label:
-    """What stands beside a point of the data."""
+    """A text label for one data point of a chart."""
 
     at: Place
     text: str
@@ -31,16 +31,17 @@ class Label:
 
     @property
     def half(self) -> Place:
-        """Half of its width and height, in points of the page."""
+        """Half the label's estimated width and height, in typographic points."""
         return 0.3 * FONT_POINTS * len(self.text) + 0.5, 0.5 * FONT_POINTS
 
 
 def place_labels(axes: Axes, labels: Sequence[Label], lines: Sequence[Sequence[Place]]) -> None:
-    """Write them; the limits and scales of the axes are what they will be.
+    """Draw each label at the least obstructed position near its point.
 
-    Parameters
-    ----------
-    lines: points of the data that are joined; the labels' own points are on them.
+    Args:
+        axes: The axes to draw on, whose limits and scales must be final.
+        labels: The labels to draw.
+        lines: The data points of each plotted line, including the labelled points.
     """
     to_page = axes.transData
     scale = 72 / axes.figure.dpi
@@ -89,7 +90,7 @@ def _cost(
     spot: Place, half: Place, own: Place, taken: Sequence[tuple[Place, Place]], marks: Sequence[Place],
     strokes: Sequence[Place],
 ) -> float:  # fmt: skip
-    """Another label is worst, then a point, then a line; of equals the nearest."""
+    """Score a label position; lower is better. Penalise covering a label most, then a point, a line, and distance."""
     labels = sum(_is_over(spot, place, (half[0] + other[0], half[1] + other[1])) for place, other in taken)
     points = sum(_is_over(spot, place, (half[0] + _MARK, half[1] + _MARK)) for place in marks)
     crossed = sum(_is_over(spot, place, half) for place in strokes)

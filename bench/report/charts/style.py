@@ -1,4 +1,4 @@
-"""The one look of all pictures, for light and for dark pages, and writing them to files."""
+"""The light and dark themes and the layout shared by all charts, and saving charts to files."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ if TYPE_CHECKING:
 _DPI = 160
 _SHORT_AXIS = 100
 _CAPTION_LINES = 3
-"""Lines of a caption that a size allows for."""
+"""The number of caption lines that fit without increasing the figure's height."""
 _CAPTION_LINE = 0.17
 _CAPTION_LETTERS = 16.0
-"""Letters an inch, of the caption's font at its usual mixture of letters."""
+"""The average number of characters per inch in the caption font."""
 _LEGEND_LINE = 0.21
 _LEGEND_LETTER = 0.072
 _LEGEND_HANDLE = 0.58
-"""Of an entry of the legend: inches for its line and the space after it."""
+"""The width in inches of a legend entry's line sample and the space after it."""
 
 
 @attrs.frozen(kw_only=True)
 class Theme:
-    """Colours that have contrast with one kind of page."""
+    """The colour scheme of a chart for a light or a dark background."""
 
     name: str
     page: str
@@ -42,7 +42,7 @@ class Theme:
     grid: str
     systems: dict[str, str]
     shades: tuple[str, ...]
-    """For lines that are no systems, the most important first."""
+    """Colours for lines that do not represent a system, most prominent first."""
 
 
 LIGHT = Theme(
@@ -85,12 +85,11 @@ Draw = Callable[[Theme], Figure]
 
 @attrs.frozen
 class Chart:
-    """One picture.
+    """A chart that can be drawn in any theme.
 
-    Parameters
-    ----------
-    name: of its files.
-    draw: makes it in one theme.
+    Attributes:
+        name: The base name of the chart's files.
+        draw: Draws the chart in the given theme.
     """
 
     name: str
@@ -98,7 +97,7 @@ class Chart:
 
 
 def save(chart: Chart, folder: Path) -> list[Path]:
-    """Write it as SVG and PNG for both themes; the same results give the same bytes."""
+    """Save a chart as SVG and PNG in both themes, and return the paths. The output is reproducible."""
     folder.mkdir(parents=True, exist_ok=True)
     paths = []
     for theme in (LIGHT, DARK):
@@ -153,13 +152,17 @@ def new_figure(
     legend: Sequence[Artist] = (),
     **grid: Any,
 ) -> tuple[Figure, Any]:
-    """A figure with its title at the left above, its caption below, and axes between (always a 2-d array).
+    """Create a figure with a title at the top left and a caption below. Return it with a 2-D array of its axes.
 
-    Parameters
-    ----------
-    size: width and height in inches; the page grows where the caption or the legend need more lines than usual.
-    legend: what is explained under the title.
-    grid: more for ``Figure.subplots``.
+    Args:
+        theme: The colour scheme.
+        title: The title text.
+        caption: The caption text, which is wrapped to the figure's width.
+        size: The width and height in inches. The height grows if the caption or legend needs extra lines.
+        rows: The number of rows of axes.
+        columns: The number of columns of axes.
+        legend: The legend entries, shown under the title.
+        **grid: Further arguments for ``Figure.subplots``.
     """
     width, height = size
     caption = wrapped(caption, width)
@@ -182,18 +185,13 @@ def new_figure(
 
 
 def wrapped(caption: str, width: float) -> str:
-    """A caption whose lines end before the page does, broken between words.
-
-    Parameters
-    ----------
-    width: of the page, in inches.
-    """
+    """Word-wrap a caption to fit a figure that is ``width`` inches wide."""
     letters = int((width - 2 * 0.16) * _CAPTION_LETTERS)
     return "\n".join(part for line in caption.splitlines() for part in textwrap.wrap(line, letters))
 
 
 def legend_grid(labels: Sequence[str], width: float) -> tuple[int, int]:
-    """Rows and columns of a legend that stays on the page; a column is as wide as the longest name."""
+    """Return the rows and columns of a legend that fits in ``width`` inches, sizing columns by the longest label."""
     if not labels:
         return 0, 0
     cell = max(len(label) for label in labels) * _LEGEND_LETTER + _LEGEND_HANDLE
@@ -211,7 +209,7 @@ def _plain(value: float) -> str:
 
 
 def plain_log_ticks(axes: Axes, *, which: str, unit: str = "") -> None:
-    """A logarithmic axis with 1, 10, 100 written out, and 2 and 5 between them where there is room."""
+    """Label a logarithmic axis with plain numbers (1, 10, 100), adding ticks at 2 and 5 if its range is short."""
     axis = axes.xaxis if which == "x" else axes.yaxis
     lowest, highest = sorted(axes.get_xlim() if which == "x" else axes.get_ylim())
     axis.set_major_locator(LogLocator(subs=(1, 2, 5) if highest / lowest < _SHORT_AXIS else (1,)))
@@ -220,12 +218,12 @@ def plain_log_ticks(axes: Axes, *, which: str, unit: str = "") -> None:
 
 
 def label_ends(axes: Axes, ends: Sequence[tuple[float, float, str, str]], *, gap: float = 0.055) -> None:
-    """Name lines at their right ends instead of in a legend, none over another.
+    """Label lines at their right ends instead of in a legend, without overlaps.
 
-    Parameters
-    ----------
-    ends: x, y, text, colour.
-    gap: least distance between two names, in heights of the axes.
+    Args:
+        axes: The axes to draw on.
+        ends: The x, y, text and colour of each label.
+        gap: The minimum distance between two labels, as a fraction of the axes' height.
     """
     to_share = axes.transData + axes.transAxes.inverted()
     placed = sorted((to_share.transform((x, y))[1], x, y, text, colour) for x, y, text, colour in ends)
@@ -238,7 +236,7 @@ def label_ends(axes: Axes, ends: Sequence[tuple[float, float, str, str]], *, gap
 
 
 def _apart(heights: Sequence[float], gap: float) -> list[float]:
-    """Push ascending heights apart, and back down if the highest left the axes."""
+    """Spread ascending label heights at least ``gap`` apart, keeping the highest inside the axes."""
     found: list[float] = []
     for height in heights:
         found.append(max(height, found[-1] + gap) if found else height)

@@ -1,4 +1,4 @@
-"""What ``bench compare`` says of two systems is said of the rows that it names, and of a gap only what was seen."""
+"""Tests of the ratios and failover times that ``bench compare`` reports."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from bench.scenarios.failover import Strike
 
 
 def measurement(system: str, operations: int = 1_000, connections: int = 16, gap_ms: float = 0.0) -> Measurement:
-    """Of five seconds; its gap begins after one."""
+    """Build a five-second failover trial whose gap starts after one second."""
     return Measurement(
         system=system, plan=LoadPlan(outstanding=64, connections=connections), operations=operations, errors=0,
         seconds=5.0, latencies=Latencies.of_pairs([(100, 10)]), server_cpu_s={"n1": 1.0}, client_cpu_s=0.0,
@@ -19,7 +19,7 @@ def measurement(system: str, operations: int = 1_000, connections: int = 16, gap
 
 
 def test_a_ratio_is_to_the_row_that_it_names() -> None:
-    """Ours with as many connections as a peer has, however fast it is with one; a variant of ours beside its like."""
+    """Ratios use the replog row with the same connection count, even if another replog row is faster."""
     rows = [("replog", 4_000, 1), ("replog", 2_000, 16), ("etcd", 1_000, 16), ("replog-tls", 1_000, 1)]
     everybody = [Series([measurement(*row)]) for row in rows]
     found = [_ratios(series, everybody) for series in everybody]
@@ -28,7 +28,7 @@ def test_a_ratio_is_to_the_row_that_it_names() -> None:
 
 
 def test_a_gap_that_the_window_cut_off_was_longer() -> None:
-    """One of three leaves the median as it is; two do not."""
+    """The median stays exact if one of three outages outlasts its measurement, but not if two do."""
 
     def said(*gaps_ms: float) -> str:
         strikes = [Strike(kind="kill", struck_at_s=1.0, measurement=measurement("etcd", gap_ms=ms)) for ms in gaps_ms]

@@ -1,4 +1,4 @@
-"""Three prices are found again in the loads that were made of them."""
+"""Tests that the cost model recovers known prices from synthetic workloads."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ KINDS = [(1.0, 1.0), (0.2, 0.5), (0.04, 0.04), (0.04, 0.3), (0.01, 0.01), (0.002
 
 
 def made_of(prices: Prices, error: float = 0.0) -> list[Load]:
-    """Loads that cost what the prices say, every second one more and the others less."""
+    """Build workloads that follow the prices, with alternating positive and negative error."""
     loads = [Load(slots=slots, frames=frames, cpu_us=1.0) for slots, frames in KINDS]
     return [
         Load(slots=each.slots, frames=each.frames, cpu_us=prices.of(each) * (1 + error * (-1) ** number))
@@ -19,20 +19,20 @@ def made_of(prices: Prices, error: float = 0.0) -> list[Load]:
 
 
 def test_prices_are_found_in_what_they_made() -> None:
-    """Exactly, if nothing disturbed the measurement."""
+    """Without noise, the fit recovers the prices exactly."""
     found = fit(made_of(Prices(slot_us=900.0, frame_us=48.0, command_us=13.0)))
     assert (found.slot_us, found.frame_us, found.command_us) == pytest.approx((900.0, 48.0, 13.0))
 
 
 def test_a_small_load_counts_as_much_as_a_large_one() -> None:
-    """A command's own price is seen in the cheap loads, though the dear ones are off by more than it is."""
+    """Cheap workloads determine the per-command price, although the error of expensive ones exceeds that price."""
     found = fit(made_of(Prices(slot_us=900.0, frame_us=48.0, command_us=13.0), error=0.03))
     assert found.command_us == pytest.approx(13.0, rel=0.1)
     assert found.slot_us == pytest.approx(900.0, rel=0.15)
 
 
 def test_no_price_is_below_zero() -> None:
-    """What would be a refund is nothing, and the others are found without it."""
+    """A negative price is fixed at zero, and the other prices are refitted."""
     loads = [Load(slots=slots, frames=frames, cpu_us=100 * slots + 5 - 4 * frames) for slots, frames in KINDS]
     found = fit(loads)
     assert found.frame_us == 0.0
@@ -41,6 +41,6 @@ def test_no_price_is_below_zero() -> None:
 
 
 def test_too_few_loads_are_refused() -> None:
-    """Two can't tell three prices apart."""
+    """Two workloads are too few to fit three prices."""
     with pytest.raises(ValueError, match="three prices"):
         fit(made_of(Prices(slot_us=1.0, frame_us=1.0, command_us=1.0))[:2])

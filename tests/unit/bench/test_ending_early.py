@@ -1,4 +1,4 @@
-"""What ends a run early costs the window that it strikes, and none that was finished."""
+"""Tests that an interrupt or error loses only the current measurement and keeps the completed ones."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def measurement(plan: LoadPlan) -> Measurement:
-    """Of a second."""
+    """Build a one-second measurement."""
     return Measurement(
         system="fake", plan=plan, operations=10, errors=0, seconds=1.0, latencies=Latencies.of_pairs([(100, 10)]),
         server_cpu_s={}, client_cpu_s=0.0, longest_gap_ms=0.0, longest_gap_from_s=0.0,
@@ -38,7 +38,7 @@ def measurement(plan: LoadPlan) -> Measurement:
 
 
 class Windows(Cluster):
-    """So many windows are measured, and in the next one somebody presses Ctrl-C."""
+    """A fake cluster that completes a given number of measurements and then simulates Ctrl-C."""
 
     def __init__(self, count: int) -> None:
         self._left = count
@@ -58,7 +58,7 @@ class Windows(Cluster):
 
 
 class Fake(System):
-    """One that needs no process."""
+    """A fake system that starts no process."""
 
     name = "fake"
     durability = asked = "none"
@@ -79,7 +79,7 @@ class Fake(System):
 
 
 def measure(windows: int, folder: Path) -> int:
-    """Two loads in two rounds."""
+    """Measure two workloads in two rounds."""
     setup = Setup(Fake(windows))
     cells = [Cell(setup=setup, plan=LoadPlan(), label=label) for label in ("first", "second")]
     options = RunOptions(rounds=2, results=folder, data=folder, as_json=True)
@@ -89,7 +89,7 @@ def measure(windows: int, folder: Path) -> int:
 def test_the_windows_that_are_finished_are_shown_and_written(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The exit code is that of an interrupt, and the file says why it has less."""
+    """The exit code is that of an interrupt, and the result file records why it is incomplete."""
     assert measure(3, tmp_path) == 130
     said = capsys.readouterr()
     rows = [json.loads(line) for line in said.out.splitlines()]
@@ -100,14 +100,14 @@ def test_the_windows_that_are_finished_are_shown_and_written(
 
 
 def test_where_nothing_is_finished_nothing_is_written(tmp_path: Path) -> None:
-    """The command ends as any other does."""
+    """Without any completed measurement, the interrupt propagates."""
     with pytest.raises(KeyboardInterrupt):
         measure(0, tmp_path)
     assert not list(tmp_path.iterdir())
 
 
 def test_an_interrupt_is_known_by_what_it_broke() -> None:
-    """A write that it strikes is told as one that failed; another failure stays what it is."""
+    """A write failure caused by Ctrl-C counts as an interrupt; an unrelated failure propagates."""
     failures: list[str] = []
     with keep_found([1], failures):
         try:
@@ -120,7 +120,7 @@ def test_an_interrupt_is_known_by_what_it_broke() -> None:
 
 
 def test_an_error_costs_nothing_that_was_found_before() -> None:
-    """It is told with its reason, and is the command's only if there is nothing to show."""
+    """An error is recorded with its reason, and propagates only if there are no results yet."""
     failures: list[str] = []
     with keep_found([1], failures):
         raise ChildFailed("no replica leads")
@@ -131,7 +131,7 @@ def test_an_error_costs_nothing_that_was_found_before() -> None:
 
 
 def test_a_window_that_closed_too_early_gives_no_rate() -> None:
-    """It would be 0, as if nobody had been answered."""
+    """A rate for a time after the measurement is refused, because 0 would look like an outage."""
     measured = measurement(LoadPlan())
     assert rate(measured, 0.0, 1.0) == 0.0
     with pytest.raises(BenchError, match="give more --seconds"):
@@ -139,13 +139,13 @@ def test_a_window_that_closed_too_early_gives_no_rate() -> None:
 
 
 def test_a_figure_that_is_none_is_a_dash(capsys: pytest.CaptureFixture[str]) -> None:
-    """A percentile of nothing, say."""
+    """A non-finite figure, such as a percentile of no samples, becomes null in JSON."""
     print_facts([{"p50_ms": float("nan"), "p99_ms": 1.25}], is_json=False)
     assert capsys.readouterr().out.split()[-2:] == ["-", "1.25"]
 
 
 def test_the_long_run_ends_with_its_last_interval() -> None:
-    """Its rate is that of the time it had, and what was not looked at is not called right."""
+    """An interrupted soak test reports its rate over the elapsed time, and does not pass unchecked counters."""
     run = Endurance(plan=LoadPlan(seconds=3600.0), replicas=3, kill_every_s=0)
     sums = {"answered_sum": 500, "unknown": 0, "lost": 0, "doubled": 0}
     run.intervals.append({"at_s": 5.0, "failed": 0, "longest_gap_ms": 1.0, **sums})
@@ -158,7 +158,7 @@ def test_the_long_run_ends_with_its_last_interval() -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize("command", ["codec --commands 1 --seconds 0.05", "fairness --rounds 1 --seconds 0.3"])
 def test_a_run_that_is_told_to_end_leaves_its_result_and_no_folder(tmp_path: Path, command: str) -> None:
-    """By ``kill`` or ``timeout``: the clusters' data may be gigabytes."""
+    """SIGTERM from ``kill`` or ``timeout`` removes the clusters' data, which can be gigabytes."""
     data, results = tmp_path / "data", tmp_path / "results"
     data.mkdir()
     words = [*command.split(), "--data", str(data), "--results", str(results)]

@@ -1,4 +1,4 @@
-"""A figure says with what kind of interpreter it was made, and another one can be named."""
+"""Tests of interpreter build detection, the ``--python`` option and the help output."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PLAIN = {"CONFIG_ARGS": "'--enable-shared'", "PGO_PROF_USE_FLAG": "-fprofile-use
 
 
 def test_the_option_of_a_profile_guided_build_is_recognized() -> None:
-    """What was configured with ``--enable-optimizations`` is, and what was not is not."""
+    """A build counts as profile-guided if it was configured with ``--enable-optimizations``."""
     guided = {**PLAIN, "CONFIG_ARGS": "'--enable-optimizations' '--with-lto'"}
     found = build_of("CPython 3.11.7", guided, distribution="")
     assert found.is_profile_guided
@@ -26,7 +26,7 @@ def test_the_option_of_a_profile_guided_build_is_recognized() -> None:
 
 
 def test_debians_build_is_recognized_by_what_it_takes_out() -> None:
-    """Its configuration names no option, and its flags for the profile are empty; nobody else's would be."""
+    """Debian's PGO build is recognised by its empty profile flags, since it has no configure option."""
     stripped = {**PLAIN, "PGO_PROF_USE_FLAG": ""}
     assert build_of("CPython 3.11.2", stripped, distribution="debian").is_profile_guided
     assert not build_of("CPython 3.11.2", PLAIN, distribution="debian").is_profile_guided
@@ -44,7 +44,7 @@ def test_debians_build_is_recognized_by_what_it_takes_out() -> None:
     ],
 )
 def test_the_interpreter_is_found_among_the_words(words: list[str], path: str) -> None:
-    """Before the command line is parsed, since what parses it is to run in that interpreter too."""
+    """``--python`` is read before parsing, because the parser must run in the chosen interpreter too."""
     assert chosen(words) == path
 
 
@@ -56,7 +56,7 @@ def run_with(python: str, *words: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.processes
 @pytest.mark.parametrize("python", ["/nowhere/python", "/bin/true", "/bin/false"])
 def test_what_is_no_python_is_refused_with_a_sentence(python: str) -> None:
-    """Before anything is measured, and without a traceback."""
+    """An unusable interpreter is rejected before any measurement, without a traceback."""
     done = run_with(python)
     assert done.returncode == 4
     assert python in done.stderr
@@ -66,7 +66,7 @@ def test_what_is_no_python_is_refused_with_a_sentence(python: str) -> None:
 @pytest.mark.long
 @pytest.mark.processes
 def test_everything_goes_on_in_the_named_interpreter(tmp_path: Path) -> None:
-    """Another name of the same one, which says of itself what it was started as."""
+    """The benchmark re-executes under a symlink to this interpreter, whose path appears in the result file."""
     link = tmp_path / "python-by-another-name"
     link.symlink_to(Path(sys.executable).resolve())
     done = run_with(
@@ -80,7 +80,7 @@ def test_everything_goes_on_in_the_named_interpreter(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("command", "package"), [("reads", "psutil"), ("plot", "matplotlib")])
 def test_a_package_that_is_missing_is_named(command: str, package: str) -> None:
-    """With the way to get it: ``replog`` brings none of them."""
+    """The error names the missing package and how to install it, since replog does not depend on it."""
     program = (
         f"import sys; sys.modules[{package!r}] = None; import bench.app; sys.exit(bench.app.command([{command!r}]))"
     )
@@ -92,7 +92,7 @@ def test_a_package_that_is_missing_is_named(command: str, package: str) -> None:
 
 
 def test_every_command_has_one_line_in_the_list(capsys: pytest.CaptureFixture[str]) -> None:
-    """It says what the measurement asks, and is short enough to stay one line on 80 columns."""
+    """Each command's summary fits on one line of an 80-column help page."""
     build_app()(["--help"])
     said = capsys.readouterr().out
     for _group, name, _target, summary in COMMANDS:
@@ -100,13 +100,13 @@ def test_every_command_has_one_line_in_the_list(capsys: pytest.CaptureFixture[st
 
 
 def test_every_option_says_what_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    """Those that all measurements share too."""
+    """The shared options have help texts too."""
     build_app(["reads"])(["reads", "--help"])
     said = " ".join(capsys.readouterr().out.split())
     for option, words in {
-        "--rounds": "Measured windows",
-        "--data": "Folder the clusters",
-        "--python": "Interpreter",
+        "--rounds": "Number of times each",
+        "--data": "Directory for the clusters",
+        "--python": "Python interpreter",
     }.items():
         assert option in said
         assert words in said

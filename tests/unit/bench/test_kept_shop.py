@@ -1,4 +1,4 @@
-"""A shop that is kept for the next time is whole."""
+"""Tests that only a completely filled shop is cached for later runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bench.scenarios.membership_change import fill_shop
 
 @pytest.mark.processes
 def test_a_shop_that_was_not_filled_is_not_kept(tmp_path: Path) -> None:
-    """Here since nobody can place fewer orders than none. One that was is found again, by whoever wants as many."""
+    """A failed fill, provoked by a negative order count, is not cached. A complete shop is reused."""
     with pytest.raises(ValueError, match="islice"):
         fill_shop(tmp_path, -1)
     assert not (tmp_path / "shop--1").exists()

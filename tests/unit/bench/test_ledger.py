@@ -1,4 +1,4 @@
-"""A caller of the long run sees from the answers to its own commands whether one was lost or done twice."""
+"""Tests that the soak test detects lost and duplicated commands from a caller's replies."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from bench.scenarios.endurance import Endurance
 
 
 def ledger_after(*events: int | None) -> Ledger:
-    """Answers with these counts; None is a command of unknown outcome."""
+    """Build a ledger from replies with these counter values; None is a command with an unknown outcome."""
     ledger = Ledger()
     for event in events:
         if event is None:
@@ -28,7 +28,7 @@ def found(ledger: Ledger) -> tuple[int, int]:
 
 
 def test_counts_that_rise_by_one_are_right() -> None:
-    """Nothing is lost and nothing doubled, and the last reading agrees."""
+    """Consecutive counter values and a matching final read show no loss and no duplicate."""
     ledger = ledger_after(1, 2, 3)
     ledger.on_read(3)
     assert found(ledger) == (0, 0)
@@ -36,20 +36,20 @@ def test_counts_that_rise_by_one_are_right() -> None:
 
 @pytest.mark.parametrize("count", [3, 4])
 def test_a_command_of_unknown_outcome_may_be_done_or_not(count: int) -> None:
-    """Neither is a mistake; nor is it one if it is done later."""
+    """A command with an unknown outcome may be applied immediately, later or never."""
     ledger = ledger_after(1, 2, None, count)
     ledger.on_read(4)
     assert found(ledger) == (0, 0)
 
 
 def test_a_count_that_does_not_rise_has_lost_a_command() -> None:
-    """It is counted once, and the count that follows from there is right."""
+    """A lost command is counted once, and later replies are checked from the new value."""
     assert found(ledger_after(1, 2, 2)) == (1, 0)
     assert found(ledger_after(1, 2, 2, 3, 4)) == (1, 0)
 
 
 def test_a_count_that_rises_by_two_was_done_twice() -> None:
-    """Unless a command of unknown outcome explains it; and after one was lost it is seen as well."""
+    """A counter jump is a duplicate unless an unknown outcome explains it, also after an earlier loss."""
     assert found(ledger_after(1, 3)) == (0, 1)
     assert found(ledger_after(1, 3, 4)) == (0, 1)
     assert found(ledger_after(1, None, 3, 5)) == (0, 1)
@@ -57,7 +57,7 @@ def test_a_count_that_rises_by_two_was_done_twice() -> None:
 
 
 def test_the_last_reading_shows_what_no_answer_did() -> None:
-    """A command that was lost after its answer, and one that was done again."""
+    """The final read detects a command that was lost or applied again after its reply."""
     lost, doubled = ledger_after(1, 2), ledger_after(1, 2)
     lost.on_read(1)
     doubled.on_read(3)
@@ -72,7 +72,7 @@ RIGHT = {"answered_sum": 10, "unknown": 0, "lost": 0, "doubled": 0, "unread": 0}
 
 @pytest.mark.parametrize("wrong", WRONGS)
 def test_whatever_is_wrong_is_told_and_is_the_exit_code(wrong: dict[str, Any]) -> None:
-    """A run is right only if every counter was read, none was wrong, and all states are the same."""
+    """A soak test passes only if every counter was read and correct, and all replica states match."""
 
     def run(agree: bool | None, failures: tuple[str, ...] = (), **more: int) -> Endurance:
         made = Endurance(plan=LoadPlan(seconds=1.0), replicas=3, kill_every_s=0, failures=list(failures))

@@ -1,4 +1,4 @@
-"""Pictures can be read: labels stand apart, bars are as long as they say, and what was not measured is shown so."""
+"""Tests of chart legibility: labels do not overlap, bars match their labels, and unmeasured time is marked."""
 
 from __future__ import annotations
 
@@ -69,17 +69,17 @@ MANY = [
 
 
 def test_no_label_stands_on_another() -> None:
-    """Also where two systems are equally fast."""
+    """Labels do not overlap even when two systems are equally fast."""
     assert labels_apart(ROWS) == len(ROWS)
 
 
 def test_no_label_stands_on_another_where_there_are_many() -> None:
-    """Our line names all its points, and each of the others its first and last one."""
+    """In a crowded chart, replog's line labels every point and the other lines only their ends."""
     assert labels_apart(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
 
 
 def test_a_label_of_a_point_at_the_edge_stays_inside() -> None:
-    """Above the axes it would stand on their title."""
+    """Labels stay inside the axes, so that they do not cover the title."""
     figure = Figure()
     axes = figure.add_subplot()
     axes.set_xlim(0, 1)
@@ -95,7 +95,7 @@ def test_a_label_of_a_point_at_the_edge_stays_inside() -> None:
 
 
 def labels_apart(rows: list[dict[str, Any]]) -> int:
-    """Assert that nothing stands on anything else or outside the axes; returns how many labels there are."""
+    """Assert that no labels overlap or leave the axes, and return the number of labels."""
     figure = chart(comparison.charts(result(summaries=rows)), "compare-throughput-latency").draw(LIGHT)
     figure.draw_without_rendering()
     for axes in figure.axes:
@@ -118,7 +118,7 @@ def test_nothing_runs_off_the_page(rows: list[dict[str, Any]]) -> None:
 
 
 def test_a_caption_says_what_ran_and_who_is_asked() -> None:
-    """The interpreter with its build, one version a product, how durable an answer is, and whom the clients ask."""
+    """The caption gives the Python build, one version per product, the durability and the client routing."""
     figure = chart(comparison.charts(result()), "compare-throughput-latency").draw(LIGHT)
     said = " ".join(figure.texts[1].get_text().split())
     assert this_build().words in said
@@ -128,13 +128,13 @@ def test_a_caption_says_what_ran_and_who_is_asked() -> None:
 
 
 def test_a_caption_calls_no_latency_a_median_of_rounds() -> None:
-    """A percentile is of all rounds together; of one round there is nothing to tell."""
+    """The caption explains how rounds are aggregated, unless there is only one round."""
     assert rounds_line(result(), "x") == "5 rounds of 6 s: rates and CPU are medians, latencies of all together · x"
     assert rounds_line(result(settings={"rounds": 1, "seconds": 0.5})) == "one round of 0.5 s"
 
 
 def test_an_old_result_without_the_build_can_be_drawn() -> None:
-    """It says that the build is not recorded."""
+    """The caption of a result without build information says that the build is not recorded."""
     old = result(versions={"python": "3.11.7"})
     del old["interpreter"]
     figure = chart(comparison.charts(old), "compare-throughput-latency").draw(LIGHT)
@@ -142,14 +142,14 @@ def test_an_old_result_without_the_build_can_be_drawn() -> None:
 
 
 def test_a_bar_is_as_long_as_its_label_says() -> None:
-    """The parts' medians need not add up to the median of the whole."""
+    """A bar's segments are scaled, because their medians need not add up to the median total."""
     widths = [width for width, _ in comparison.bar_parts(ROWS[0])]
     assert sum(widths) == pytest.approx(19.0)
     assert widths[0] / widths[1] == pytest.approx(11 / 5)
 
 
 def test_what_was_not_measured_is_not_left_white() -> None:
-    """A column is as wide as the longest gap in it; the others say where they ended."""
+    """A column spans its longest gap, and shorter panels mark where their measurement ended."""
     facts = [
         {"system": system, "kind": "stop", "gap_ms": gap_ms, "is_over": True, "struck_at_s": 1.0,
          "answers_per_10_ms": [5] * steps}
@@ -161,7 +161,7 @@ def test_what_was_not_measured_is_not_left_white() -> None:
 
 
 def steady_facts(servers: int = 3) -> dict[str, Any]:
-    """Of a run in which the first server was away for a while."""
+    """Build a soak test result in which the first server was down for a while."""
     names = [f"n{number}" for number in range(1, servers + 1)]
     samples = []
     for at_s in range(61):
@@ -182,7 +182,7 @@ def steady_facts(servers: int = 3) -> dict[str, Any]:
 
 
 def test_the_long_run_shows_every_replica_and_its_absence() -> None:
-    """Lines are named at their ends, none over another, a server that is down leaves a gap, and the checks are told."""
+    """End labels do not overlap, downtime leaves a gap in a line, and the caption reports the checks."""
     settings = {"clients": 1_024, "connections": 16, "value_bytes": 175, "replicas": 3}
     figure = chart(endurance.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)
     figure.draw_without_rendering()

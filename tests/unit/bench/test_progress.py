@@ -1,4 +1,4 @@
-"""How far a measurement is stands on stderr, and nothing else does."""
+"""Tests that progress goes to stderr and does not capture stdout."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ with progress("title", 1) as step:
 
 @pytest.mark.processes
 def test_figures_go_to_stdout_while_a_terminal_shows_the_progress() -> None:
-    """``--json > file`` is typed at a terminal."""
+    """``--json > file`` works when stderr is a terminal."""
     terminal, end = pty.openpty()
     try:
         done = subprocess.run([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, stderr=end, check=True)

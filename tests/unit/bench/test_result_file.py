@@ -1,4 +1,4 @@
-"""A result is neither lost with its table nor half written, and what can't be read stops no picture of the others."""
+"""Tests that result files are written atomically and independently of stdout, and that invalid ones are skipped."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ def write(results: Path, command: str = "codec") -> None:
 
 
 def test_what_is_written_is_read(tmp_path: Path) -> None:
-    """In a folder that is made for it."""
+    """The results directory is created if necessary."""
     write(tmp_path / "results")
     assert latest_results(tmp_path / "results")["codec"]["command"] == "codec"
 
 
 def test_a_reader_who_has_gone_takes_no_result_file(tmp_path: Path) -> None:
-    """The figures are printed to ``head``, say."""
+    """The result file is written even if stdout is closed, as with ``| head``."""
     with (
         pytest.raises(BrokenPipeError),
         result_file("codec", results=tmp_path, data=tmp_path, settings={}, failures=[]),
@@ -33,7 +33,7 @@ def test_a_reader_who_has_gone_takes_no_result_file(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_takes_no_figures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are shown, then the error is told, and no half of a file is left."""
+    """On a full disk the table is still printed, the error propagates, and no partial file remains."""
 
     def write_some(path: Path, text: str) -> None:
         path.write_bytes(text[:100].encode())
@@ -54,13 +54,13 @@ def test_a_full_disk_takes_no_figures(tmp_path: Path, monkeypatch: pytest.Monkey
     ("text", "reason"),
     [
         ("{", "can't be read"),
-        ("[]", "is no result file"),
+        ("[]", "is not a result file"),
         ('{"schema": 0}', "has schema 0"),
         ('{"schema": 1, "command": "codec"}', "lacks machine, "),
     ],
 )
 def test_what_is_no_result_is_told_and_left_out(text: str, reason: str, tmp_path: Path) -> None:
-    """It stops nobody who wants pictures of the others in its folder."""
+    """An invalid result file does not prevent reading the other files in its directory."""
     wrong = tmp_path / "wrong.json"
     wrong.write_text(text)
     with pytest.raises(BenchError, match=reason):

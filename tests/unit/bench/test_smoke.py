@@ -1,4 +1,4 @@
-"""Every command of the benchmark runs, prints and writes what it promises. No figure is asserted."""
+"""Smoke tests: every benchmark runs and produces its documented output. Performance is not asserted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("bench")]
 
 
 def run_bench(*words: str) -> subprocess.CompletedProcess[str]:
-    """``python -m bench`` to its end; it must succeed."""
+    """Run ``python -m bench`` and assert that it succeeds."""
     done = subprocess.run(
         [sys.executable, "-m", "bench", *words],
         cwd=ROOT,
@@ -40,14 +40,14 @@ def run_bench(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 def measured(folder: Path, *words: str) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """The JSON lines that a measurement prints, and its result file."""
+    """Run a benchmark, and return its JSON lines and its result file."""
     done = run_bench(*words, "--json", "--results", str(folder), "--data", str(folder))
     (path,) = folder.glob(f"*-{words[0]}.json")
     return [json.loads(line) for line in done.stdout.splitlines()], json.loads(path.read_text())
 
 
 def assert_reproducible(result: dict[str, Any], command: str) -> None:
-    """A figure is worth something only with its machine, versions and settings."""
+    """Check that a result file records the machine, versions and settings."""
     assert result["command"] == command
     assert result["machine"]["cores"] >= 1
     assert result["machine"]["file_system"]
@@ -95,7 +95,7 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
 
 @whole_only
 def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
-    """Here beside itself."""
+    """``bench against`` can compare this checkout with itself."""
     lines, result = measured(tmp_path, "against", str(ROOT), "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
     assert_reproducible(result, "against")
     assert [line["load"] for line in lines] == ["one caller", "256 callers, 16 connections", "submit_many of 256"]
@@ -104,13 +104,13 @@ def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
 
 
 def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
-    """By its name."""
+    """The error names the directory that is not a checkout."""
     done = subprocess.run(
         [sys.executable, "-m", "bench", "against", str(tmp_path)],
         cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 4
-    assert "is no checkout of this project" in done.stderr
+    assert "is not a checkout of this project" in done.stderr
 
 
 @pytest.mark.parametrize("command", ["storage", "codec"])
@@ -142,7 +142,7 @@ def test_the_cost_of_a_command_is_taken_apart(tmp_path: Path) -> None:
 @whole_only
 @pytest.mark.parametrize("words", [[], ["--tls"]], ids=["plain", "tls"])
 def test_a_client_is_measured_beside_a_flood(words: list[str], tmp_path: Path) -> None:
-    """It is answered, and the flood is one."""
+    """The light client gets replies, and the flooding client produces load."""
     (alone, beside), result = measured(tmp_path, "fairness", "--rate", "100", *words, *SHORT)
     assert_reproducible(result, "fairness")
     assert alone["answered_per_s"] > 0
@@ -152,7 +152,7 @@ def test_a_client_is_measured_beside_a_flood(words: list[str], tmp_path: Path) -
 
 @whole_only
 def test_handshakes_are_counted_whether_they_lead_to_anything(tmp_path: Path) -> None:
-    """Each costs the node something."""
+    """Both accepted and rejected handshakes use measurable CPU time on the node."""
     lines, _ = measured(tmp_path, "handshakes", "--count", "20")
     assert [line["handshakes"] for line in lines] == ["accepted", "refused"]
     assert all(line["node_rss_mib"] > 0 for line in lines)
@@ -160,7 +160,7 @@ def test_handshakes_are_counted_whether_they_lead_to_anything(tmp_path: Path) ->
 
 @whole_only
 def test_a_steady_load_is_checked_while_servers_are_killed(tmp_path: Path) -> None:
-    """No command is lost or doubled, everybody is looked at meanwhile, and both are kept over time."""
+    """The soak test loses and duplicates no command, and records samples of every node over time."""
     few = ("--seconds", "6", "--kill-every", "2", "--clients", "8", "--connections", "2", "--rounds", "1")
     (line,), result = measured(tmp_path, "steady", *few)
     assert_reproducible(result, "steady")
@@ -190,7 +190,7 @@ def test_recovery_times_every_kind_of_return(tmp_path: Path) -> None:
 
 @whole_only
 def test_members_change_and_a_dead_node_is_replaced(tmp_path: Path) -> None:
-    """Nobody's command fails, and the cluster is healthy before the window closes."""
+    """No command fails, and the cluster is healthy before the measurement ends."""
     words = ["--changes", "3", "--orders", "500", "--clients", "4", "--rounds", "1", "--seconds", "20"]
     lines, result = measured(tmp_path, "members", *words)
     assert_reproducible(result, "members")
@@ -202,7 +202,7 @@ def test_members_change_and_a_dead_node_is_replaced(tmp_path: Path) -> None:
 @whole_only
 @pytest.mark.parametrize("fault", FAULT_KINDS if IS_WHOLE else ["kill"])
 def test_failover_measures_a_gap_that_ends(fault: Any, tmp_path: Path) -> None:
-    """The leader is hit while the window is open, nobody is answered for a while, then somebody is."""
+    """The fault hits the leader during the measurement, and replies stop and then resume."""
     if reason := missing_fault(fault):
         pytest.skip(reason)
     words = ["--faults", fault, "--clients", "4", "--connections", "2", "--rounds", "1", "--seconds", "2"]
@@ -237,7 +237,7 @@ def test_a_peer_is_measured_beside_us(peer: str, tmp_path: Path) -> None:
 
 
 def test_a_missing_peer_is_said_to_be_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without its program a peer gets a line that says so, and no figures."""
+    """A system that is not installed is reported as missing, without figures."""
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
     lines, _result = measured(
         tmp_path, "compare", "--peers", "zookeeper", "--clients", "4", "--connections", "2", "--kills", "0", *SHORT
@@ -249,7 +249,7 @@ def test_a_missing_peer_is_said_to_be_missing(tmp_path: Path, monkeypatch: pytes
 
 @whole_only
 def test_pictures_are_drawn_from_results(tmp_path: Path) -> None:
-    """Each picture comes as SVG and PNG, for light and for dark pages, with machine and interpreter under it."""
+    """Each chart is saved as SVG and PNG in both themes, with the machine and interpreter in its caption."""
     measured(tmp_path, "compare", "--peers", "none", "--clients", "4", "--connections", "2", "--kills", "0", *SHORT)
     done = run_bench("plot", "--results", str(tmp_path), "--figures", str(tmp_path / "figures"))
     paths = [Path(line) for line in done.stdout.splitlines()]
@@ -260,7 +260,7 @@ def test_pictures_are_drawn_from_results(tmp_path: Path) -> None:
 
 
 def test_a_wrong_peer_is_a_sentence(tmp_path: Path) -> None:
-    """A name that is no peer ends with a sentence that names the peers there are."""
+    """An unknown system name produces an error that lists the valid names."""
     done = subprocess.run(
         [sys.executable, "-m", "bench", "compare", "--peers", "etdc", "--results", str(tmp_path)],
         cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False,

@@ -9,8 +9,8 @@ import cyclopts
 from replog.cli_kit import add_command, new_app, run
 
 from .errors import BenchError
-from .interpreter import go_on_with_chosen
-from .partial_results import end_as_interrupted
+from .interpreter import reexec_with_chosen_python
+from .partial_results import treat_sigterm_as_interrupt
 
 _LOAD = cyclopts.Group("Under load", sort_key=1)
 _FAULTS = cyclopts.Group("Faults and growth", sort_key=2)
@@ -60,8 +60,8 @@ def command(tokens: Sequence[str]) -> int:
     """Run ``python -m bench``, under the interpreter given by ``--python`` if any, and return the exit code."""
 
     def measure(words: Sequence[str]) -> object:
-        go_on_with_chosen(words)
-        end_as_interrupted()
+        reexec_with_chosen_python(words)
+        treat_sigterm_as_interrupt()
         try:
             return build_app(words)(words)
         except ModuleNotFoundError as error:

@@ -20,7 +20,7 @@ from .load.measurement import Measurement
 from .load.plan import LoadPlan
 from .load.slices import GeneratorCommand, open_slice_runner
 from .load.window import During
-from .replog_system import Replog, generator_words
+from .replog_system import Replog, generator_args
 from .report.machine import git_commit
 from .systems import Cluster, Host, System
 
@@ -82,7 +82,7 @@ class _CheckoutCluster(Cluster):
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         return GeneratorCommand(
-            words=python_command(f"{_PACKAGE}.generator", *generator_words(plan, self._description["endpoints"])),
+            words=python_command(f"{_PACKAGE}.generator", *generator_args(plan, self._description["endpoints"])),
             log_path=self._folder / "load.log",
             environment=self._environment,
             is_single_threaded=True,

@@ -42,8 +42,8 @@ class Setup:
         return [LOOPBACK] * self.replicas
 
 
-class Stage:
-    """A pool of suspended clusters. ``open_stage`` creates the pool, and ``on`` resumes one cluster for measuring."""
+class ClusterPool:
+    """Suspended clusters, created by ``open_cluster_pool``. ``on`` resumes one of them for a measurement."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -84,13 +84,13 @@ class Stage:
 
 
 @asynccontextmanager
-async def open_stage(setups: Sequence[Setup], folder: Path) -> AsyncIterator[Stage]:
+async def open_cluster_pool(setups: Sequence[Setup], folder: Path) -> AsyncIterator[ClusterPool]:
     """Start the clusters one at a time, suspending each before the next starts, and yield the pool."""
     async with AsyncExitStack() as stack:
-        stage = Stage(folder)
+        pool = ClusterPool(folder)
         for setup in setups:
-            await stage.start(setup, stack)
-        yield stage
+            await pool.start(setup, stack)
+        yield pool
 
 
 async def wait_until_settled(cluster: Cluster, seconds: float) -> None:

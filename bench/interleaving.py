@@ -28,7 +28,7 @@ from .cluster_pool import Setup
 from .errors import ChildFailed
 from .load.measurement import Measurement, Series
 from .load.slices import SliceRunner, open_slice_runner
-from .partial_results import keep_found
+from .partial_results import keep_partial_results
 from .progress import Step, progress
 from .rounds import Cell, Outcome
 from .run_options import RunOptions
@@ -90,7 +90,7 @@ async def measure_interleaved(
     shares = split_rounds(options.rounds, instances)
     with progress(title, len(shares) * len(groups)) as step:
         run = _Run(groups, options, folder, step)
-        with keep_found(run.slices, run.failures):
+        with keep_partial_results(run.slices, run.failures):
             for instance, rounds in enumerate(shares):
                 await run.measure_instance(instance, rounds)
     return run.outcome()
@@ -134,7 +134,7 @@ class _Run:
                         raise
                     self._record_failure(setup.system.name, instance, error)
             for setup, cluster in clusters.items():
-                if setup.system.is_compiled_while_it_runs:
+                if setup.system.is_jit_compiled:
                     await self._warm_up_jit(setup, cluster, instance)
             for group in self._groups:
                 self._step(f"instance {instance + 1}, {group[0].label or f'{group[0].plan.outstanding} clients'}")

@@ -85,7 +85,7 @@ def _distribution() -> str:
         return ""
 
 
-def go_on_with_chosen(words: Sequence[str]) -> None:
+def reexec_with_chosen_python(words: Sequence[str]) -> None:
     """Re-execute the benchmark under the interpreter given by ``--python``. Return only if there is no need to.
 
     The replicas, the load generator, PySyncObj's nodes and the in-process microbenchmarks then all use that

@@ -15,7 +15,7 @@ INTERRUPTED = "interrupted: what came after is not measured"
 
 
 @contextmanager
-def keep_found(found: Sized, failures: list[str]) -> Iterator[None]:
+def keep_partial_results(found: Sized, failures: list[str]) -> Iterator[None]:
     """Suppress Ctrl-C or a ``ReplogError`` in the block if ``found`` already holds results, so that they can be saved.
 
     The cause is printed and appended to ``failures``. If ``found`` is empty, the exception propagates.
@@ -34,7 +34,7 @@ def keep_found(found: Sized, failures: list[str]) -> Iterator[None]:
         note(failures[-1])
 
 
-def end_as_interrupted() -> None:
+def treat_sigterm_as_interrupt() -> None:
     """Treat SIGTERM like Ctrl-C, so that ``kill`` and ``timeout`` do not leave the clusters' data behind."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # Otherwise SIGTERM could end up ignored.
         signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))

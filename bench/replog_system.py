@@ -85,14 +85,14 @@ class ReplogCluster(Cluster):
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         return GeneratorCommand(
-            words=python_command("bench.load.generator", *generator_words(plan, self.endpoints)),
+            words=python_command("bench.load.generator", *generator_args(plan, self.endpoints)),
             log_path=self.folder / "load.log",
             environment={"REPLOG_TLS": str(Path(self.tls.certificate).parent) if self.tls.certificate else ""},
             is_single_threaded=True,
         )
 
 
-def generator_words(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
+def generator_args(plan: LoadPlan, endpoints: Sequence[str]) -> list[str]:
     """Return the arguments of ``bench.load.generator``."""
     own = ["--work", plan.work, "--batch", str(plan.batch), "--rate-per-s", str(plan.rate_per_s)]
     return [*plan.words(endpoints), *own]

@@ -11,11 +11,11 @@ import attrs
 from replog import ReplogError
 from replog.cli_kit import note
 
-from .cluster_pool import Setup, Stage, open_stage
+from .cluster_pool import ClusterPool, Setup, open_cluster_pool
 from .errors import ChildFailed
 from .load.measurement import Measurement, Series
 from .load.plan import LoadPlan
-from .partial_results import keep_found
+from .partial_results import keep_partial_results
 from .progress import Step, progress
 
 _FIRST_WARMUP_S = 3.0
@@ -59,22 +59,22 @@ async def measure_rounds(title: str, cells: Sequence[Cell], *, rounds: int, fold
     setups = list(dict.fromkeys(cell.setup for cell in cells))
     measured: dict[Cell, list[Measurement]] = {}
     failures: list[str] = []
-    with progress(title, len(cells) * rounds) as step, keep_found(measured, failures):
-        async with open_stage(setups, folder) as stage:
-            await _warm_up(setups, cells, stage)
+    with progress(title, len(cells) * rounds) as step, keep_partial_results(measured, failures):
+        async with open_cluster_pool(setups, folder) as pool:
+            await _warm_up(setups, cells, pool)
             for number in range(1, rounds + 1):
                 for setup, some in itertools.groupby(cells, key=_cluster_key):
-                    await _measure_some(list(some), setup, f"round {number}", measured, failures, stage, step)
+                    await _measure_some(list(some), setup, f"round {number}", measured, failures, pool, step)
     series = [Series(measured[cell], cell.label) for cell in cells if cell in measured]
     return Outcome(series=series, failures=failures)
 
 
-async def _warm_up(setups: Sequence[Setup], cells: Sequence[Cell], stage: Stage) -> None:
+async def _warm_up(setups: Sequence[Setup], cells: Sequence[Cell], pool: ClusterPool) -> None:
     """Put unmeasured load on the JIT-compiled systems, so that they reach full speed before the first round."""
     for setup in setups:
-        if setup.system.is_compiled_while_it_runs:
+        if setup.system.is_jit_compiled:
             plan = max((cell.plan for cell in cells if cell.setup is setup), key=lambda plan: plan.outstanding)
-            async with stage.on(setup) as cluster:
+            async with pool.on(setup) as cluster:
                 await cluster.measure(attrs.evolve(plan, warmup_s=0.0, seconds=_FIRST_WARMUP_S))
 
 
@@ -89,12 +89,12 @@ async def _measure_some(
     title: str,
     measured: dict[Cell, list[Measurement]],
     failures: list[str],
-    stage: Stage,
+    pool: ClusterPool,
     step: Step,
 ) -> None:
     setup = group.setup if isinstance(group, Cell) else group
     try:
-        async with stage.on(setup) as cluster:
+        async with pool.on(setup) as cluster:
             for cell in cells:
                 step(f"{title}, {cell.title}")
                 try:

@@ -82,7 +82,7 @@ def _names(_type: Any, tokens: Sequence[Any]) -> tuple[str, ...]:
 
 
 Count = Annotated[int, Parameter(converter=_count, n_tokens=1, accepts_keys=False)]
-CountOrNone = Annotated[int, Parameter(converter=_count_or_none, n_tokens=1, accepts_keys=False)]
+CountOrZero = Annotated[int, Parameter(converter=_count_or_none, n_tokens=1, accepts_keys=False)]
 """A count option for which 0 skips that part of the benchmark."""
 Numbers = Annotated[
     tuple[int, ...], Parameter(converter=_numbers, n_tokens=1, negative=(), accepts_keys=False, metavar="N,...")

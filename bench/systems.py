@@ -87,7 +87,7 @@ class System(abc.ABC):
     """A description of which servers the clients connect to. Going through a follower costs an extra network hop."""
     needs_fresh_cluster: bool = False
     """Whether the system slows down as it accumulates data, so that each measurement needs a new cluster."""
-    is_compiled_while_it_runs: bool = False
+    is_jit_compiled: bool = False
     """Whether the system is JIT-compiled, like Java, and so speeds up during its first seconds under load."""
     settles_s: float = 1.0
     """Seconds for which the leader must stay the same before a resumed cluster counts as stable."""

@@ -10,20 +10,20 @@ import attrs
 import trio
 
 from bench.load.plan import LoadPlan
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
-from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
-from bench.scenarios.backup import measure_restoring, measure_saving, saving_row
+from bench.run_options import Count, CountOrZero, RunOptions, with_own_defaults
+from bench.scenarios.backup import backup_row, measure_backup, measure_restore
 from bench.scenarios.membership_change import fill_shop
 
 
 @with_own_defaults
 def backup(
     *,
-    orders: CountOrNone = 1_000_000,
+    orders: CountOrZero = 1_000_000,
     kept: Path | None = None,
     asked: bool = False,
     clients: Count = 64,
@@ -47,16 +47,16 @@ def backup(
     facts: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("backup", 3) as step, keep_found(facts, failures):
+        with progress("backup", 3) as step, keep_partial_results(facts, failures):
             step(f"filling a shop with {orders:,} orders")
             shop = fill_shop(kept or folder, orders)
             step("saving it under load")
             saved = folder / "saved"
             saved.mkdir()
-            found, measured = trio.run(partial(measure_saving, is_asked=asked), plan, shop, saved)
-            facts += [{"orders": orders} | saving_row(found, measured, saved), attrs.asdict(found)]
+            found, measured = trio.run(partial(measure_backup, is_asked=asked), plan, shop, saved)
+            facts += [{"orders": orders} | backup_row(found, measured, saved), attrs.asdict(found)]
             step("restoring it")
-            facts[0]["restore_s"] = round(trio.run(measure_restoring, saved), 1)
+            facts[0]["restore_s"] = round(trio.run(measure_restore, saved), 1)
         with result_file(
             "backup",
             results=options.results,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from bench.micro import codec as inside
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.report.medians import median_rows
 from bench.report.result_file import result_file
@@ -33,7 +33,7 @@ def codec(
     found: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("codec", options.rounds * len(cases)) as step, keep_found(found, failures):
+        with progress("codec", options.rounds * len(cases)) as step, keep_partial_results(found, failures):
             for number in range(1, options.rounds + 1):
                 for case in cases:
                     step(f"round {number}, {case.what}, {case.commands} commands")

@@ -18,7 +18,7 @@ from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
 from bench.load_runner import described
 from bench.partial_results import INTERRUPTED, exit_code
-from bench.peers.catalogue import ALL_PEERS, contestants
+from bench.peers.catalogue import ALL_PEERS, select_systems
 from bench.peers.pysyncobj import PySyncObj
 from bench.progress import progress
 from bench.replog_system import OURS, Replog
@@ -26,8 +26,8 @@ from bench.report.ratios import RatioRow, print_background, print_ratios
 from bench.report.result_file import finite, result_file
 from bench.report.tables import milliseconds, number, series_table
 from bench.rounds import Cell
-from bench.run_options import Count, CountOrNone, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
-from bench.scenarios.failover import Strike, gap_rows, strike_in_rounds
+from bench.run_options import Count, CountOrZero, Names, Numbers, RunOptions, ValueBytes, with_own_defaults
+from bench.scenarios.failover import FailoverTrial, gap_rows, run_failover_trials
 from bench.systems import System
 from replog.cli_kit import new_table, note, print_json, print_table
 
@@ -53,7 +53,7 @@ def compare(
     connections: Numbers = (1, 16),
     value_bytes: ValueBytes = 175,
     replicas: Count = 3,
-    kills: CountOrNone = 3,
+    kills: CountOrZero = 3,
     instances: Count = 6,
     options: RunOptions = COMPARE_OPTIONS,
 ) -> int:
@@ -81,7 +81,7 @@ def compare(
         kills: Number of times each system's leader is killed to measure failover time; 0 skips this.
         instances: Number of times all clusters are recreated. The rounds are divided among the instances.
     """
-    selected = contestants(peers)
+    selected = select_systems(peers)
     for name, reason in selected.missing.items():
         note(f"missing: {name}: {reason}")
     base = LoadPlan(value_bytes=value_bytes, seconds=options.seconds, warmup_s=options.warmup)
@@ -145,14 +145,14 @@ def _connections(system: System, outstanding: int, connections: Sequence[int]) -
 
 async def _kill_leaders(
     systems: Sequence[System], base: LoadPlan, folder: Path, kills: int
-) -> tuple[list[Strike], list[str]]:
+) -> tuple[list[FailoverTrial], list[str]]:
     plan = attrs.evolve(base, outstanding=_GAP_CLIENTS, seconds=_GAP_SECONDS)
     with progress("kill -9", kills * len(systems)) as step:
-        return await strike_in_rounds(systems, ["kill"], plan, folder, rounds=kills, step=step)
+        return await run_failover_trials(systems, ["kill"], plan, folder, rounds=kills, step=step)
 
 
 def _print_lines(
-    outcome: Interleaved, strikes: list[Strike], systems: dict[str, dict[str, Any]], missing: dict[str, str]
+    outcome: Interleaved, strikes: list[FailoverTrial], systems: dict[str, dict[str, Any]], missing: dict[str, str]
 ) -> None:
     gaps = _gaps(strikes)
     for each in outcome.series:
@@ -179,12 +179,14 @@ class _Gap:
         return milliseconds(self.ms) if self.is_over else f"over {milliseconds(self.ms)}"
 
 
-def _gaps(strikes: list[Strike]) -> dict[str, _Gap]:
+def _gaps(strikes: list[FailoverTrial]) -> dict[str, _Gap]:
     """Return each system's median failover time. The median is exact if fewer than half the outages were cut short."""
     return {row["system"]: _Gap(row["gap_ms"], 2 * row["not_over"] < row["strikes"]) for row in gap_rows(strikes)}
 
 
-def _show(outcome: Interleaved, strikes: list[Strike], systems: Sequence[System], missing: dict[str, str]) -> None:
+def _show(
+    outcome: Interleaved, strikes: list[FailoverTrial], systems: Sequence[System], missing: dict[str, str]
+) -> None:
     gaps = _gaps(strikes)
     _print_systems(systems, gaps, missing)
     print()

@@ -7,12 +7,12 @@ import trio
 from bench.errors import BenchError
 from bench.load.plan import LoadPlan
 from bench.partial_results import exit_code
-from bench.peers.catalogue import contestants
+from bench.peers.catalogue import select_systems
 from bench.progress import progress
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, Names, RunOptions, ValueBytes, with_own_defaults
-from bench.scenarios.failover import FAULT_KINDS, FaultKind, Strike, gap_rows, missing_fault, strike_in_rounds
+from bench.scenarios.failover import FAULT_KINDS, FailoverTrial, FaultKind, gap_rows, missing_fault, run_failover_trials
 from replog.cli_kit import note
 
 
@@ -40,7 +40,7 @@ def failover(
         value_bytes: Size of each value in bytes.
     """
     kinds = _kinds(faults)
-    selected = contestants(peers)
+    selected = select_systems(peers)
     for name, reason in selected.missing.items():
         note(f"missing: {name}: {reason}")
     plan = LoadPlan(
@@ -54,7 +54,7 @@ def failover(
     with options.data_folder() as folder:
         with progress("failover", steps) as step:
             strikes, failures = trio.run(
-                lambda: strike_in_rounds(selected.present, kinds, plan, folder, rounds=options.rounds, step=step)
+                lambda: run_failover_trials(selected.present, kinds, plan, folder, rounds=options.rounds, step=step)
             )
         with result_file(
             "failover",
@@ -82,7 +82,7 @@ def _kinds(names: Names) -> list[FaultKind]:
     return kinds
 
 
-def show_gaps(strikes: list[Strike], *, is_json: bool) -> None:
+def show_gaps(strikes: list[FailoverTrial], *, is_json: bool) -> None:
     """Print one row per system and fault, and warn about outages that outlasted the measurement."""
     rows = gap_rows(strikes)
     print_facts(rows, is_json=is_json)

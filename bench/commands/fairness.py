@@ -12,7 +12,7 @@ import replog
 from bench.child_process import python_command, started
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import Replog, ReplogCluster, ours
 from bench.report.result_file import result_file
@@ -61,7 +61,7 @@ def fairness(
     windows: list[_Window] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("fairness", 2 * options.rounds) as step, keep_found(windows, failures):
+        with progress("fairness", 2 * options.rounds) as step, keep_partial_results(windows, failures):
             trio.run(_measure, ours(tls=tls), plan, links, batch, options.rounds, folder, step, windows)
         clients = dict.fromkeys(window.client for window in windows)
         facts = [_row(client, [window for window in windows if window.client == client]) for client in clients]

@@ -13,7 +13,7 @@ import trio
 
 import replog
 from bench.child_process import cpu_s
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import ReplogCluster, ReplogTls
 from bench.report.result_file import result_file
@@ -42,7 +42,7 @@ def handshakes(
     facts: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("handshakes", 2) as step, keep_found(facts, failures):
+        with progress("handshakes", 2) as step, keep_partial_results(facts, failures):
             trio.run(_measure, folder, count, step, facts)
         with result_file(
             "handshakes",

@@ -9,12 +9,12 @@ import attrs
 import trio
 
 from bench.load.plan import LoadPlan
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
-from bench.run_options import Count, CountOrNone, RunOptions, with_own_defaults
+from bench.run_options import Count, CountOrZero, RunOptions, with_own_defaults
 from bench.scenarios.membership_change import (
     fill_shop,
     measure_pauses,
@@ -27,8 +27,8 @@ from bench.scenarios.membership_change import (
 @with_own_defaults
 def members(
     *,
-    changes: CountOrNone = 50,
-    orders: CountOrNone = 1_000_000,
+    changes: CountOrZero = 50,
+    orders: CountOrZero = 1_000_000,
     kept: Path | None = None,
     clients: Count = 64,
     connections: Count = 16,
@@ -53,7 +53,7 @@ def members(
     tables = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("members", bool(changes) + 2 * bool(orders)) as step, keep_found(facts, failures):
+        with progress("members", bool(changes) + 2 * bool(orders)) as step, keep_partial_results(facts, failures):
             if changes:
                 step(f"{changes} changes")
                 found, measured = trio.run(measure_pauses, plan, changes, folder / "pauses")

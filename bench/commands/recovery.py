@@ -15,7 +15,7 @@ from bench.child_process import cpu_s
 from bench.errors import BenchError
 from bench.load.put_machine import encode_put
 from bench.load.workloads import key_name
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import Step, progress
 from bench.replog_system import Replog
 from bench.report.result_file import result_file
@@ -96,7 +96,7 @@ def recovery(
     facts: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("recovery", len(tasks)) as step, keep_found(facts, failures):
+        with progress("recovery", len(tasks)) as step, keep_partial_results(facts, failures):
             trio.run(_measure_all, tasks, folder, step, facts)
         with result_file(
             "recovery",

@@ -10,7 +10,7 @@ import trio
 from cyclopts import Parameter
 
 from bench.load.plan import LoadPlan
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import Replog
 from bench.report.result_file import finite, result_file
@@ -67,7 +67,7 @@ def steady(
     interrupted: list[str] = []
     with options.data_folder() as folder:
         steps = round(plan.seconds / run.every_s) + 1
-        with progress("steady", steps) as step, keep_found(run.intervals, interrupted):
+        with progress("steady", steps) as step, keep_partial_results(run.intervals, interrupted):
             trio.run(run.run, folder, step)
         if interrupted:
             run.end_early()

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.micro import storage as inside
-from bench.partial_results import exit_code, keep_found
+from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import Step, progress
 from bench.report.medians import median_rows
 from bench.report.result_file import result_file
@@ -40,7 +40,7 @@ def storage(
     flushes: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
-        with progress("storage", steps) as step, keep_found(commits, failures):
+        with progress("storage", steps) as step, keep_partial_results(commits, failures):
             commits.extend(_commits(folder, records, options, step))
             hand_overs.extend(_measure_hand_overs(folder, options, step))
             flushes.extend(_flushes(folder, changed, options, step))

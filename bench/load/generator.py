@@ -21,7 +21,7 @@ import replog
 
 from .pacer import Pacer
 from .plan import WORKS, LoadPlan
-from .reply_log import AnswerLog, emit
+from .reply_log import ReplyLog, emit
 from .workloads import Call, caller, prepare
 
 _WINDOW_CHECK_S = 0.05
@@ -30,7 +30,7 @@ _FAILURE_PAUSE_S = 0.002
 
 async def run_load(endpoints: list[str], plan: LoadPlan) -> None:
     """Connect, load the initial data, and run the callers. Exit the process once the result has been printed."""
-    log = AnswerLog(plan, operations_per_answer=plan.batch if plan.work == "submit_many" else 1)
+    log = ReplyLog(plan, operations_per_answer=plan.batch if plan.work == "submit_many" else 1)
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(plan.connections)]
         await prepare(clients[0], plan)
@@ -50,7 +50,7 @@ async def run_load(endpoints: list[str], plan: LoadPlan) -> None:
             os._exit(0)
 
 
-async def _run_closed_loop_caller(call: Call, log: AnswerLog) -> None:
+async def _run_closed_loop_caller(call: Call, log: ReplyLog) -> None:
     """Run one closed-loop caller, which starts its next operation as soon as the previous one completes."""
     clock = time.perf_counter
     while True:
@@ -84,7 +84,7 @@ class _Slice:
     def __init__(self, plan: LoadPlan) -> None:
         self._plan = plan
         self._operations_per_answer = plan.batch if plan.work == "submit_many" else 1
-        self._log = AnswerLog(plan, operations_per_answer=self._operations_per_answer)
+        self._log = ReplyLog(plan, operations_per_answer=self._operations_per_answer)
         self._is_running = True
         self._answers = 0
 
@@ -115,7 +115,7 @@ class _Slice:
                 self._answers += 1
 
 
-def _start_open_loop(nursery: trio.Nursery, calls: list[Call], plan: LoadPlan, log: AnswerLog) -> None:
+def _start_open_loop(nursery: trio.Nursery, calls: list[Call], plan: LoadPlan, log: ReplyLog) -> None:
     pacer = Pacer(plan.rate_per_s)
     log.count_backlog(lambda: pacer.backlog_count)
     nursery.start_soon(pacer.run)
@@ -123,7 +123,7 @@ def _start_open_loop(nursery: trio.Nursery, calls: list[Call], plan: LoadPlan, l
         nursery.start_soon(_call_when_due, call, pacer, log)
 
 
-async def _call_when_due(call: Call, pacer: Pacer, log: AnswerLog) -> None:
+async def _call_when_due(call: Call, pacer: Pacer, log: ReplyLog) -> None:
     """Run one open-loop caller. Latency is measured from an operation's scheduled time, not from when it was sent."""
     clock = time.perf_counter
     while True:

@@ -24,7 +24,7 @@ def emit(fields: dict[str, Any]) -> None:
     print(json.dumps(fields), flush=True)
 
 
-class AnswerLog:
+class ReplyLog:
     """Records the replies in one measurement window, and prints the window's start, end and result events.
 
     Args:

@@ -32,7 +32,7 @@ async def follow_window(
     *,
     system: str,
     servers: Mapping[str, int],
-    is_client_apart: bool = True,
+    is_client_separate: bool = True,
     is_client_single_threaded: bool = False,
     during: During | None = None,
 ) -> Measurement:
@@ -43,14 +43,14 @@ async def follow_window(
         plan: The workload that the generator runs.
         system: The system name to record.
         servers: The process id of each server, by name.
-        is_client_apart: Whether the generator is a separate process, whose CPU time counts as the client's.
+        is_client_separate: Whether the generator is a separate process, whose CPU time counts as the client's.
         is_client_single_threaded: Whether the generator can use only one core.
         during: An action to start when the measurement window opens.
 
     Raises:
         ChildFailed: The generator exited without a result, or timed out.
     """
-    followed = _Window(child, servers, is_client_apart)
+    followed = _Window(child, servers, is_client_separate)
     with trio.move_on_after(plan.warmup_s + plan.seconds + plan.deadline_s + STARTING_S_MAX):
         async with trio.open_nursery() as nursery:
             async for event in _events(child):
@@ -71,9 +71,9 @@ async def _events(child: Child) -> AsyncIterator[dict[str, Any]]:
 class _Window:
     """Samples the CPU time of the servers and the load generator at the start and end of a measurement window."""
 
-    def __init__(self, child: Child, servers: Mapping[str, int], is_client_apart: bool) -> None:
+    def __init__(self, child: Child, servers: Mapping[str, int], is_client_separate: bool) -> None:
         self._servers = servers
-        self._client = child.pid if is_client_apart else None
+        self._client = child.pid if is_client_separate else None
         self._at: dict[str, dict[str, float]] = {}
 
     def on_event(self, event: dict[str, Any]) -> None:

@@ -25,7 +25,7 @@ NO_PEERS = "none"
 
 
 @attrs.frozen
-class Contestants:
+class SelectedSystems:
     """The systems selected for a comparison.
 
     Attributes:
@@ -37,11 +37,11 @@ class Contestants:
     missing: dict[str, str]
 
 
-def contestants(peers: Sequence[str]) -> Contestants:
+def select_systems(peers: Sequence[str]) -> SelectedSystems:
     """Select replog and the named systems that are installed. Raise ``BenchError`` for an unknown name."""
     unknown = [name for name in peers if name not in PEERS and name != NO_PEERS]
     if unknown:
         raise BenchError(f"{', '.join(unknown)}: no such peer; choose from {', '.join(PEERS)} (or {NO_PEERS}).")
     systems = [PEERS[name]() for name in peers if name != NO_PEERS]
     missing = {system.name: reason for system in systems if (reason := system.missing())}
-    return Contestants([Replog(), *(system for system in systems if system.name not in missing)], missing)
+    return SelectedSystems([Replog(), *(system for system in systems if system.name not in missing)], missing)

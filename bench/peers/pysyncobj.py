@@ -61,7 +61,7 @@ class PySyncObjCluster(Cluster):
         caller.say(json.dumps({"do": "load", "plan": attrs.asdict(plan)}))
         try:
             return await follow_window(
-                caller, plan, system="pysyncobj", servers=self.servers, is_client_apart=False, during=during
+                caller, plan, system="pysyncobj", servers=self.servers, is_client_separate=False, during=during
             )
         finally:
             self._loading = ""

@@ -20,7 +20,7 @@ from typing import Any
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
 from bench.load.plan import LoadPlan
-from bench.load.reply_log import AnswerLog
+from bench.load.reply_log import ReplyLog
 
 _TICK_S = 0.001
 _PERIOD_S = 0.001
@@ -54,7 +54,7 @@ class Load:
         self._plan = plan
         self._value = b"v" * plan.value_bytes
         self._random = random.Random(1)
-        self._log = AnswerLog(plan)
+        self._log = ReplyLog(plan)
         self._failed: list[float] = []
 
     def wait_until_served(self) -> None:

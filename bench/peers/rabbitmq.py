@@ -123,7 +123,7 @@ class RabbitMQ(System):
     name = "rabbitmq"
     durability = "fsync on a quorum before the answer"
     asked = "its queue's leader alone"
-    is_compiled_while_it_runs = True
+    is_jit_compiled = True
     settles_s = 3.0
     stop_gap_s_max = 30.0
 

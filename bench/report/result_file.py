@@ -53,7 +53,7 @@ def result_file(
         results: The directory for result files, which is created if necessary.
         data: The clusters' data directory.
         settings: The options of the run.
-        failures: One message per failed measurement. It is required so that every benchmark uses ``keep_found``.
+        failures: One message per failure. Required, so that every benchmark uses ``keep_partial_results``.
         series: The load measurements, which are stored both as summaries and per round.
         facts: Rows of other measurements, such as commit costs or recovery times.
         systems: The version and durability guarantee of each system.

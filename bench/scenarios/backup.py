@@ -74,7 +74,7 @@ async def _a_follower(cluster: replog.LocalCluster) -> str:
     return next(status.node for status in found if status.role != "leader")
 
 
-async def measure_saving(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: bool) -> tuple[Saving, Measurement]:
+async def measure_backup(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: bool) -> tuple[Saving, Measurement]:
     """Back up the shop and then archive its log, while clients place orders.
 
     Args:
@@ -113,7 +113,7 @@ async def measure_saving(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
     return found, measured
 
 
-async def measure_restoring(folder: Path) -> float:
+async def measure_restore(folder: Path) -> float:
     """Restore the backup in ``folder`` into a new data directory, and return the seconds that this took."""
     began_s = trio.current_time()
     await _replog("restore", folder / "shop.backup", folder / "n1", "--member", "n1=127.0.0.1:7101")
@@ -126,7 +126,7 @@ async def _behind_slots(cluster: replog.LocalCluster) -> int:
     return max(status.applied_through for status in found) - max(status.archived_through for status in found)
 
 
-def saving_row(found: Saving, measured: Measurement, folder: Path) -> dict[str, Any]:
+def backup_row(found: Saving, measured: Measurement, folder: Path) -> dict[str, Any]:
     """Return the table row that compares throughput at baseline, during the backup and during archiving."""
     archiving = rate(measured, found.archive_begun_s, found.archive_ended_s)
     rest_s = found.rested_s - found.done_s

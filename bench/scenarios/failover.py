@@ -20,7 +20,7 @@ from bench.errors import ChildFailed
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
 from bench.network_namespaces import Network, missing_namespaces, private_network
-from bench.partial_results import keep_found
+from bench.partial_results import keep_partial_results
 from bench.progress import Step
 from bench.systems import LOOPBACK, Cluster, System
 from replog import ReplogError
@@ -30,7 +30,7 @@ FaultKind = Literal["kill", "stop", "partition"]
 FAULT_KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
 FAULT_TITLES = {"kill": "kill -9", "stop": "SIGSTOP", "partition": "partition"}
 
-STRIKES_AFTER_S = 1.0
+FAULT_DELAY_S = 1.0
 """Seconds from the start of the measurement to the fault, so that the timeline shows normal throughput first."""
 STEP_S = 0.01
 REPLICAS = 3
@@ -38,7 +38,7 @@ _LATE_S_MAX = 0.5
 
 
 @attrs.frozen(kw_only=True)
-class Strike:
+class FailoverTrial:
     """One failover trial: the injected fault and the clients' measurements.
 
     Attributes:
@@ -83,7 +83,7 @@ def missing_fault(kind: FaultKind) -> str | None:
 
 async def strike(
     system: System, kind: FaultKind, plan: LoadPlan, folder: Path, *, network: Network | None = None
-) -> Strike:
+) -> FailoverTrial:
     """Run one failover trial: start a cluster, put load on it and inject a fault into its leader.
 
     Args:
@@ -108,15 +108,15 @@ async def strike(
             await cluster.leader(without=injector.struck)
         finally:
             injector.undo()
-    found = Strike(kind=kind, struck_at_s=injector.struck_at_s, measurement=measured)
+    found = FailoverTrial(kind=kind, struck_at_s=injector.struck_at_s, measurement=measured)
     _check(found)
     return found
 
 
-def _check(found: Strike) -> None:
+def _check(found: FailoverTrial) -> None:
     """Raise ``ChildFailed`` if the measured gap cannot be attributed to the injected fault."""
-    if found.struck_at_s > STRIKES_AFTER_S + _LATE_S_MAX:
-        raise ChildFailed(f"the fault was injected {found.struck_at_s - STRIKES_AFTER_S:.1f} s late")
+    if found.struck_at_s > FAULT_DELAY_S + _LATE_S_MAX:
+        raise ChildFailed(f"the fault was injected {found.struck_at_s - FAULT_DELAY_S:.1f} s late")
     at = int(found.struck_at_s / STEP_S)
     if not sum(found.measurement.answers_per_10_ms[at // 2 : at]):
         raise ChildFailed("no request completed shortly before the fault, so the trial is invalid")
@@ -124,11 +124,11 @@ def _check(found: Strike) -> None:
 
 def _plan_for(system: System, kind: FaultKind, plan: LoadPlan) -> LoadPlan:
     seconds = plan.seconds if kind == "kill" else max(plan.seconds, system.stop_gap_s_max)
-    return attrs.evolve(plan, seconds=seconds + STRIKES_AFTER_S, has_timeline=True)
+    return attrs.evolve(plan, seconds=seconds + FAULT_DELAY_S, has_timeline=True)
 
 
 class _FaultInjector:
-    """An async callable that waits ``STRIKES_AFTER_S`` and then injects a fault into the current leader."""
+    """An async callable that waits ``FAULT_DELAY_S`` and then injects a fault into the current leader."""
 
     def __init__(self, cluster: Cluster, kind: FaultKind, network: Network | None) -> None:
         self._cluster = cluster
@@ -140,7 +140,7 @@ class _FaultInjector:
 
     async def __call__(self) -> None:
         began_s = trio.current_time()
-        await trio.sleep(STRIKES_AFTER_S)
+        await trio.sleep(FAULT_DELAY_S)
         try:
             leader = await self._cluster.leader()  # the leader may have changed under load
         except ChildFailed as error:
@@ -167,14 +167,14 @@ class _FaultInjector:
                 self._network.plug(host)
 
 
-async def strike_in_rounds(
+async def run_failover_trials(
     systems: Sequence[System], kinds: Sequence[FaultKind], plan: LoadPlan, folder: Path, *, rounds: int, step: Step
-) -> tuple[list[Strike], list[str]]:
+) -> tuple[list[FailoverTrial], list[str]]:
     """Run one trial per system and fault in each round. Return the trials, and a message for each that failed."""
-    strikes: list[Strike] = []
+    strikes: list[FailoverTrial] = []
     failures: list[str] = []
     with (
-        keep_found(strikes, failures),
+        keep_partial_results(strikes, failures),
         private_network(REPLICAS) if "partition" in kinds else nullcontext() as network,
     ):
         for number, kind, system in itertools.product(range(1, rounds + 1), kinds, systems):
@@ -192,7 +192,7 @@ async def strike_in_rounds(
 
 async def _trial_with_retry(
     system: System, kind: FaultKind, plan: LoadPlan, trial_dir: Path, network: Network | None
-) -> Strike:
+) -> FailoverTrial:
     """Run a failover trial, and retry once on a new cluster if it gives no valid result."""
     try:
         return await strike(system, kind, plan, _made(trial_dir), network=network)
@@ -206,15 +206,15 @@ def _made(folder: Path) -> Path:
     return folder
 
 
-def gap_rows(strikes: Sequence[Strike]) -> list[dict[str, Any]]:
+def gap_rows(strikes: Sequence[FailoverTrial]) -> list[dict[str, Any]]:
     """Return one row per system and fault, with the median and range of the gap and the highest latency."""
-    groups: dict[tuple[str, FaultKind], list[Strike]] = {}
+    groups: dict[tuple[str, FaultKind], list[FailoverTrial]] = {}
     for each in strikes:
         groups.setdefault((each.measurement.system, each.kind), []).append(each)
     return [_row(system, kind, group) for (system, kind), group in groups.items()]
 
 
-def _row(system: str, kind: FaultKind, group: Sequence[Strike]) -> dict[str, Any]:
+def _row(system: str, kind: FaultKind, group: Sequence[FailoverTrial]) -> dict[str, Any]:
     gaps = [each.gap_ms for each in group]
     return {
         "system": system,

@@ -6,7 +6,7 @@ from bench.commands.compare import _gaps, _ratios
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
-from bench.scenarios.failover import Strike
+from bench.scenarios.failover import FailoverTrial
 
 
 def measurement(system: str, operations: int = 1_000, connections: int = 16, gap_ms: float = 0.0) -> Measurement:
@@ -31,7 +31,9 @@ def test_a_gap_that_the_window_cut_off_was_longer() -> None:
     """The median stays exact if one of three outages outlasts its measurement, but not if two do."""
 
     def said(*gaps_ms: float) -> str:
-        strikes = [Strike(kind="kill", struck_at_s=1.0, measurement=measurement("etcd", gap_ms=ms)) for ms in gaps_ms]
+        strikes = [
+            FailoverTrial(kind="kill", struck_at_s=1.0, measurement=measurement("etcd", gap_ms=ms)) for ms in gaps_ms
+        ]
         return str(_gaps(strikes)["etcd"])
 
     assert said(300.0, 320.0, 4_000.0) == "320"

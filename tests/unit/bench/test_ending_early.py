@@ -18,7 +18,7 @@ from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
 from bench.load.window import During
 from bench.load_runner import measure_and_show
-from bench.partial_results import INTERRUPTED, exit_code, keep_found
+from bench.partial_results import INTERRUPTED, exit_code, keep_partial_results
 from bench.report.tables import print_facts
 from bench.rounds import Cell
 from bench.run_options import RunOptions
@@ -109,24 +109,24 @@ def test_where_nothing_is_finished_nothing_is_written(tmp_path: Path) -> None:
 def test_an_interrupt_is_known_by_what_it_broke() -> None:
     """A write failure caused by Ctrl-C counts as an interrupt; an unrelated failure propagates."""
     failures: list[str] = []
-    with keep_found([1], failures):
+    with keep_partial_results([1], failures):
         try:
             raise KeyboardInterrupt
         except KeyboardInterrupt as error:
             raise OSError("a write failed") from error
     assert exit_code(failures) == 130
-    with pytest.raises(OSError, match="failed"), keep_found([1], failures):
+    with pytest.raises(OSError, match="failed"), keep_partial_results([1], failures):
         raise OSError("a write failed")
 
 
 def test_an_error_costs_nothing_that_was_found_before() -> None:
     """An error is recorded with its reason, and propagates only if there are no results yet."""
     failures: list[str] = []
-    with keep_found([1], failures):
+    with keep_partial_results([1], failures):
         raise ChildFailed("no replica leads")
     assert "no replica leads" in failures[0]
     assert exit_code(failures) == 3
-    with pytest.raises(ChildFailed), keep_found([], failures):
+    with pytest.raises(ChildFailed), keep_partial_results([], failures):
         raise ChildFailed("no replica leads")
 
 

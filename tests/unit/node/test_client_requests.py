@@ -441,7 +441,7 @@ async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
         with pytest.raises((StorageFull, OutcomeUnknown), match=r"free some space|may be applied"):
             await _submit_until_refused(client)
         async with cluster.client() as other:
-            with pytest.raises(StorageFull, match="make room"):
+            with pytest.raises(StorageFull, match="free some space"):
                 await other.submit(b"new client", timeout=DEADLINE_S)
         assert await client.query(b"a") == b"1"
         for member in cluster.members:

@@ -28,7 +28,7 @@ from .client.arguments import payload_checked
 from .client.core.reads import query_failed
 from .client.follow import FollowedLog
 from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
-from .net.resolver import why_unknown
+from .net.resolver import describe_dns_error
 from .net.tls.credentials import Credentials
 from .node.event_log import SteadyLog
 from .node.monitoring.admin_source import AdminSource
@@ -36,21 +36,21 @@ from .node.recording.recorder import Recorder
 from .node.server import Node, unwrapped
 from .node.settings import ReplicaConfig
 from .node.state_jobs.witnesses import REASON, is_misplaced
-from .node.transport.authentication import Trust
-from .node.transport.bind_checks import check_exposure, why_alone
+from .node.transport.authentication import TlsPolicy
+from .node.transport.bind_checks import check_exposure, unreachable_reason
 from .paxos.ballot import node_name
 from .process.fork import close_descriptor, own
 from .process.logger import Logger
 from .process.resources import lacking, small_limits
 from .state_machine import StateMachine
 from .storage.datadir.format import cluster_bytes
-from .storage.datadir.genesis import recall_genesis
+from .storage.datadir.genesis import copy_genesis_to_state
 from .storage.datadir.known_peers import KnownPeers
 from .storage.datadir.layout import Identity, open_directory
-from .storage.state.environment import remove_folder
+from .storage.state.environment import remove_directory
 from .storage.state.lmdb_store import LmdbStateStore
 from .wire.addresses import split_address
-from .wire.principal import impostor
+from .wire.principal import identity_mismatch
 from .wire.status import NodeStatus
 
 log = Logger(__name__)
@@ -123,13 +123,13 @@ async def _admin_listener(node: Node) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-async def _ask_all(trust: Trust, addresses: Sequence[str]) -> dict[str, Any]:
+async def _ask_all(trust: TlsPolicy, addresses: Sequence[str]) -> dict[str, Any]:
     observation = await look(addresses, timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)
     nodes = {name: attrs.asdict(status) for name, status in sorted(observation.statuses.items())}
     return {"report": report_fields(observation.report), "nodes": nodes}
 
 
-async def _ask_history(trust: Trust, addresses: Sequence[str]) -> dict[str, Any]:
+async def _ask_history(trust: TlsPolicy, addresses: Sequence[str]) -> dict[str, Any]:
     return {"nodes": await ask_part(addresses, "history", timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)}
 
 
@@ -193,10 +193,10 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         log_store = directory.open_log(config.log)
         stack.callback(log_store.close)
         if is_misplaced(directory.state_path, log_store):
-            remove_folder(directory.state_path)
+            remove_directory(directory.state_path)
         state_store = LmdbStateStore.open(directory.state_path)
         stack.callback(state_store.close)
-        recall_genesis(config.data_dir, state_store)
+        copy_genesis_to_state(config.data_dir, state_store)
         node = Node(config, machine, log_store, state_store, KnownPeers(config.data_dir), recorder=recorder)
         stack.callback(node.log_port.close)  # Needed if the node fails before it starts running.
         _check_members(node)
@@ -214,7 +214,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
 
 
 def _check_members(node: Node) -> None:
-    config, addresses = node.config, node.driver.following.reach.addresses
+    config, addresses = node.config, node.driver.peer_handler.address_book.addresses
     unknown = ", ".join(node_name(member) for member, address in addresses.items() if not address)
     if unknown:
         raise ConfigError(
@@ -230,7 +230,7 @@ def check_certificate(credentials: Credentials | None, identity: Identity, direc
     if credentials is None:
         return
     own = credentials.own
-    if why := impostor(own.principal, identity.node):
+    if why := identity_mismatch(own.principal, identity.node):
         raise ConfigError(f"[tls] {directory} belongs to {node_name(identity.node)}, but {why}.")
     if cluster_bytes(own.cluster) != identity.cluster:
         raise ConfigError(
@@ -268,8 +268,10 @@ async def _listen(of: Node) -> Sequence[trio.SocketListener]:
         raise
     if told:
         of.log.warning("links_not_protected", reason=told)
-    others = [split_address(address)[0] for node, address in of.driver.following.reach.told if node != of.node]
-    if listeners and (alone := why_alone(split_address(of.address)[0], hosts, others)):
+    others = [
+        split_address(address)[0] for node, address in of.driver.peer_handler.address_book.told if node != of.node
+    ]
+    if listeners and (alone := unreachable_reason(split_address(of.address)[0], hosts, others)):
         of.log.warning("listens_alone", reason=alone)
     return listeners
 
@@ -282,7 +284,7 @@ async def _bound(of: Node) -> Sequence[trio.SocketListener]:
         return await trio.open_tcp_listeners(port, host=None if host == "::" else host, backlog=512)
     except socket.gaierror as error:
         # The DNS record may not exist yet.
-        unknown = Unavailable(f"{node_name(node)} can't listen on {address}: {why_unknown(error)}.")
+        unknown = Unavailable(f"{node_name(node)} can't listen on {address}: {describe_dns_error(error)}.")
         unknown.add_note("restart the node once the host name resolves, or set bind to another address.")
         raise unknown from error
     except OSError as error:
@@ -408,7 +410,7 @@ async def open_replica(
     try:
         async with trio.open_nursery() as nursery:
             node: Node = await nursery.start(_run_logged, config, machine)
-            others = {**config.members, **node.driver.following.reach.addresses}
+            others = {**config.members, **node.driver.peer_handler.address_book.addresses}
             others.pop(node.node, None)
             async with connect(
                 list(filter(None, [node.address, *others.values()])),

@@ -17,7 +17,7 @@ import trio
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionOpened, SubmissionRefused
 from replog.apply.submissions import Commands, OpenSession, session_key
-from replog.joining import making
+from replog.joining import load_authority_class
 from replog.net.dial import dial
 from replog.net.link import Link
 from replog.net.tls.credentials import credentials_of
@@ -91,5 +91,5 @@ if __name__ == "__main__":
     parser.add_argument("--batch", type=int, default=256)
     parser.add_argument("--authority", type=Path, help="directory of the CA that issues the client/flood certificate")
     words = parser.parse_args()
-    folder = making()(words.authority).issue("client", "flood") if words.authority else None
+    folder = load_authority_class()(words.authority).issue("client", "flood") if words.authority else None
     trio.run(_flood, words.endpoint, words.links, words.batch, folder)

@@ -209,7 +209,7 @@ def _write_one_by_one(
         if began >= until or failures:
             break
         write = writes.next(1)
-        if not is_threaded and writer.write_here(write, is_fast_below_s=math.inf):
+        if not is_threaded and writer.write_inline(write, is_fast_below_s=math.inf):
             answers.put(ticket)
         else:
             writer.submit(ticket, write)

@@ -31,7 +31,7 @@ HEADERS: Final = (
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
-KEPT_S: Final = 0.9
+CACHE_S: Final = 0.9
 """How long a response that queries the whole cluster is cached."""
 
 
@@ -85,7 +85,7 @@ class Reply:
 
 
 class CachedResponse:
-    """Caches a response that queries other nodes for ``KEPT_S``. Concurrent requests share one query."""
+    """Caches a response that queries other nodes for ``CACHE_S``. Concurrent requests share one query."""
 
     def __init__(self, ask: Callable[[], Awaitable[bytes]]) -> None:
         import trio
@@ -93,12 +93,12 @@ class CachedResponse:
         self._ask = ask
         self._lock = trio.Lock()
         self._body = b""
-        self._at_s = -KEPT_S
+        self._at_s = -CACHE_S
 
     async def reply(self) -> Reply:
         """Return the cached JSON response, refreshing it if it is too old."""
         async with self._lock:
-            if time.monotonic() >= self._at_s + KEPT_S:
+            if time.monotonic() >= self._at_s + CACHE_S:
                 self._body = await self._ask()
                 self._at_s = time.monotonic()
             return Reply(200, _JSON, self._body)

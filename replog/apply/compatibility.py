@@ -21,7 +21,7 @@ APPLY_VERSION = 9
 """Increment this whenever a code change could make the same slot produce a different state or reply."""
 
 
-def machine_terms(sessions: SessionOptions) -> Terms:
+def compatibility_parameters(sessions: SessionOptions) -> Terms:
     """Return this process's compatibility parameters as (name, value) pairs."""
     return (
         ("the replicated machine's version", str(APPLY_VERSION)),

@@ -35,7 +35,7 @@ from replog.paxos.ballot import Slot
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 
 DIGEST_VERSION: Final = 1
-"""The version of the digest layout. Nodes with different versions refuse to connect (``machine_terms``)."""
+"""The version of the digest layout. Nodes with different versions refuse to connect (``compatibility_parameters``)."""
 
 FOLDED_WRITES: Final = 4096
 FOLDED_BYTES: Final = 2**20

@@ -25,16 +25,16 @@ def load_state_machine(text: str) -> StateMachine:
     if not isinstance(text, str) or not all(text.partition(":")):
         raise ConfigError(f"state machine {text!r:.100} is not module:Class, like shop_sm:Shop.")
     module_name, _, class_name = text.partition(":")
-    module = users_own(f"state machine {text} can't be loaded", lambda: importlib.import_module(module_name))
+    module = call_user_code(f"state machine {text} can't be loaded", lambda: importlib.import_module(module_name))
     found = getattr(module, class_name, None)
     if found is None:
         raise ConfigError(f"state machine {text} can't be loaded: {module.__file__} has no {class_name}.")
     if not isinstance(found, type) or not issubclass(found, StateMachine):
         raise ConfigError(f"state machine {text}: {class_name} is not a subclass of replog.StateMachine.")
-    return users_own(f"state machine {text} can't be instantiated without arguments", found)
+    return call_user_code(f"state machine {text} can't be instantiated without arguments", found)
 
 
-def users_own(what: str, run: Callable[[], _T]) -> _T:
+def call_user_code(what: str, run: Callable[[], _T]) -> _T:
     """Call the user's function ``run``, and convert its errors to a ``ConfigError`` that starts with ``what``."""
     try:
         return run()

@@ -20,7 +20,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.values import decode_membership, encode_value, genesis_of
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
-from replog.storage.state.read_only import records_beside
+from replog.storage.state.read_only import open_records_read_only
 
 from .compatibility import APPLY_VERSION
 from .sessions import SessionOptions
@@ -192,13 +192,13 @@ def are_settings_logged(store: StateStore, settings: SessionSettings) -> bool:
     return store.get_record(_SETTINGS_KEY) is not None or settings == SessionSettings.of(SessionOptions())
 
 
-def settings_beside(directory: Path, options: SessionOptions) -> SessionSettings:
+def read_settings_from_directory(directory: Path, options: SessionOptions) -> SessionSettings:
     """Read the session settings from a state that another process may have open. An empty state gives ``options``.
 
     Raises:
         StorageError, OSError: The state cannot be read.
     """
-    with records_beside(directory) as records:
+    with open_records_read_only(directory) as records:
         is_begun = read_meta(records).applied_through > BEFORE_LOG
         return read_settings(records, options) if is_begun else SessionSettings.of(options)
 
@@ -225,7 +225,7 @@ slots per second it lasts 23 days. Session ids have room for thousands of such g
 """
 
 
-def begin_new_life(store: StateStore, cluster: bytes) -> Meta:
+def begin_new_timeline(store: StateStore, cluster: bytes) -> Meta:
     """Durably turn a restored state into the start of a new cluster, and return its new position.
 
     Args:

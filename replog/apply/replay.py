@@ -42,7 +42,7 @@ def defer_interrupts() -> Iterator[None]:
 
 
 @contextmanager
-def interrupts_heard_again() -> Iterator[None]:
+def repeat_interrupts() -> Iterator[None]:
     """Raise Ctrl-C immediately and again at the end of the block, in case a command swallowed it as its own error."""
     received: list[int] = []
 

@@ -25,13 +25,13 @@ import msgspec
 from attrs.validators import ge
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.paxos.option_validation import kinds_checked
+from replog.paxos.option_validation import with_type_checks
 
 from .limits import ALL_REPLIES_KEPT_BYTES_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
 from .outcomes import Replies
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class SessionOptions:
     """The limits of the session table. They must be the same on every member, so that expiry is deterministic."""
 

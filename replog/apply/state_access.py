@@ -21,7 +21,7 @@ from weakref import ref
 from replog.errors import StorageError
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
 from replog.storage.state.interface import StateStore
-from replog.storage.state.write_buffer import Generation, Window, lay_over, scan_by_windows
+from replog.storage.state.write_buffer import Generation, Window, merge_buffered, scan_by_windows
 
 from .fixed_stack import get_limit, set_limit
 
@@ -274,7 +274,7 @@ class StagedState(Reader):
         if not len(self.staged):
             return self._scan(self._store.window, first, last, is_reverse)
         self._own, self._usual_writes = self._own or Generation(self.staged), 0
-        window = partial(lay_over, self._store.window, (self._own.begin_moment(),))
+        window = partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
         return self._scan(window, first, last, is_reverse)
 
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:

@@ -21,11 +21,11 @@ import attrs
 import trio
 
 from replog.backup.segment_file import Segment as Segment
-from replog.backup.segment_file import SegmentWriter, end_of, look_at_segment, look_over
+from replog.backup.segment_file import SegmentWriter, end_of, read_segment_header, scrub_archive
 from replog.backup.segment_file import chains as chains
 from replog.backup.segment_file import check_segment as check_segment
 from replog.client import Client, LogEntry, connect
-from replog.client.admin.requests import ask_cluster, ask_position, note_safe
+from replog.client.admin.requests import ask_cluster, ask_position, report_backup_progress
 from replog.client.follow import through_outages
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
 from replog.paxos.ballot import Slot
@@ -176,7 +176,7 @@ class Archiver:
         """Detect a recreated cluster whose log is shorter than the archive, and a reader that receives nothing while
         the log grows.
         """
-        standstill = Standstill()
+        standstill = StallDetector()
         while True:
             through, position = self._through, None
             with suppress(ConfigError):  # certificates may be half copied right now
@@ -277,7 +277,9 @@ class Archiver:
         if self._writer is None:
             return
         writer, self._writer = self._writer, None
-        if self._last is not None and not (self._last.path.exists() and look_at_segment(self._last.path) == self._last):
+        if self._last is not None and not (
+            self._last.path.exists() and read_segment_header(self._last.path) == self._last
+        ):
             raise Damaged(
                 f"{self._last.path}, the archive's last segment, is missing or was replaced; put the original back."
             )
@@ -289,7 +291,7 @@ class Archiver:
     async def _scrub_forever(self) -> None:
         """Scrub old segments, so that corruption is reported while the operator can still take a new backup."""
         while True:
-            looks, is_more = look_over(self._folder), True
+            looks, is_more = scrub_archive(self._folder), True
             while is_more:
                 await trio.sleep(self._options.look_every_s)
                 is_more = await trio.to_thread.run_sync(next, looks, False)
@@ -318,7 +320,9 @@ class Archiver:
             self._on_segment(segment)
             if self._is_same_log:
                 with suppress(ReplogError):
-                    await note_safe(self._members, self._cluster_id, archived_through=segment.facts.last_slot)
+                    await report_backup_progress(
+                        self._members, self._cluster_id, archived_through=segment.facts.last_slot
+                    )
 
     async def _send(self, segment: Segment) -> None:
         """Run the shipping command for ``segment`` until it succeeds."""
@@ -336,7 +340,7 @@ class Archiver:
             await trio.sleep(_SEND_AGAIN_S)
 
 
-class Standstill:
+class StallDetector:
     """Distinguishes an idle log from a stalled log reader."""
 
     def __init__(self) -> None:

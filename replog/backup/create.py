@@ -21,14 +21,21 @@ import anyio
 
 from replog.apply.metadata import META_KEY, Meta, decode_meta
 from replog.client import NodeStatus, TlsChoice
-from replog.client.admin.requests import ask_acknowledged, ask_cluster, ask_status, ask_statuses, ask_terms, note_safe
+from replog.client.admin.requests import (
+    ask_acknowledged,
+    ask_cluster,
+    ask_compatibility,
+    ask_status,
+    ask_statuses,
+    report_backup_progress,
+)
 from replog.client.admin.snapshot_download import NEWER_S, StateReader, overdue
 from replog.errors import Refused, Unavailable
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.layout import STATE_FOLDER, read_identity, refuse_unformatted
 from replog.storage.state.backup_file import BackupFacts, BackupWriter, Progress
 from replog.storage.state.interface import GENESIS_KEY
-from replog.storage.state.read_only import snapshot_beside
+from replog.storage.state.read_only import open_snapshot_read_only
 from replog.storage.state.snapshot_stream import LmdbStateSnapshot
 
 from .retention import checked, partial_of, place_of
@@ -72,7 +79,7 @@ async def copy_state(directory: Path, writer: BackupWriter, *, at_least: int, pr
     """
     given_up_s = anyio.current_time() + NEWER_S
     while True:
-        with snapshot_beside(directory / STATE_FOLDER) as snapshot:
+        with open_snapshot_read_only(directory / STATE_FOLDER) as snapshot:
             if snapshot.applied_through >= at_least:
                 await _copy(snapshot, writer, progress)
                 return snapshot.name
@@ -147,13 +154,17 @@ async def take_backup(
         meta = decode_meta(writer.records().get(META_KEY))
         if is_compared:
             await _wait_until_shared(address, source, meta, tls)
-        facts = _facts_of(source, meta, snapshot, await ask_terms(address, tls=tls), writer, is_compared=is_compared)
+        facts = _facts_of(
+            source, meta, snapshot, await ask_compatibility(address, tls=tls), writer, is_compared=is_compared
+        )
         path = place_of(target, facts.made_at_ms, facts.slot)
         await anyio.to_thread.run_sync(writer.finish, facts, path)
     finally:
         writer.close()
     if is_compared:
-        await note_safe(source.members.values(), source.cluster_id, backup_time_ms=facts.made_at_ms, tls=tls)
+        await report_backup_progress(
+            source.members.values(), source.cluster_id, backup_time_ms=facts.made_at_ms, tls=tls
+        )
     return path, facts
 
 

@@ -20,10 +20,10 @@ from typing import Any, Final
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import Meta, begin_new_life, read_meta, read_restored
+from replog.apply.metadata import Meta, begin_new_timeline, read_meta, read_restored
 from replog.apply.replay import Replayed, refuse_other_python, replay
 from replog.apply.sessions import SessionOptions
-from replog.backup.salvage import Survey, Tell, survey, values_left
+from replog.backup.salvage import ProgressCallback, Survey, survey, values_left
 from replog.backup.segment_file import chains, digests_of
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
@@ -112,7 +112,9 @@ def read_plan(path: Path) -> RecoveryPlan:
         raise ConfigError(f"{path} is not a plan written by `replog recover survey`: {error}.") from None
 
 
-def make_plan(directories: Sequence[Path], *, backup: Path | None = None, tell: Tell = _ignore) -> RecoveryPlan:
+def make_plan(
+    directories: Sequence[Path], *, backup: Path | None = None, tell: ProgressCallback = _ignore
+) -> RecoveryPlan:
     """Inspect the surviving directories, without changing them, and return a recovery plan.
 
     Args:
@@ -244,7 +246,7 @@ def recover(
     founders: tuple[NodeId, ...] = (),
     node: NodeId | None = None,
     cluster: bytes = b"",
-    tell: Tell = _ignore,
+    tell: ProgressCallback = _ignore,
 ) -> tuple[Identity, Meta, Replayed]:
     """Format ``directory`` for a founder of a new cluster that starts with the state that the plan describes.
 
@@ -278,7 +280,7 @@ def recover(
             store, replayed = _rebuilt(plan, found, folder, make_machine, sessions, archive)
             try:
                 stood = read_meta(store)
-                begin_new_life(store, bytes.fromhex(plan.cluster_id))
+                begin_new_timeline(store, bytes.fromhex(plan.cluster_id))
             finally:
                 store.close()
             return stood.digest
@@ -295,7 +297,7 @@ def verify_recovered(
     make_machine: Callable[[], Any],
     sessions: SessionOptions,
     archive: Path | None = None,
-    tell: Tell = _ignore,
+    tell: ProgressCallback = _ignore,
 ) -> tuple[Meta, Replayed]:
     """Repeat the recovery in a temporary directory, and compare the result with the state in ``directory``.
 
@@ -332,7 +334,7 @@ def verify_recovered(
 
 
 @contextmanager
-def _surveyed(paths: Sequence[Path], backup: Path | None, tell: Tell) -> Iterator[Survey]:
+def _surveyed(paths: Sequence[Path], backup: Path | None, tell: ProgressCallback) -> Iterator[Survey]:
     """Survey the directories, and keep the backup open for the duration of the block."""
     if backup is None:
         yield survey(paths, tell)
@@ -365,7 +367,7 @@ def _check_same_log(backup: BackupFile, found: Survey) -> None:
 
 
 @contextmanager
-def _held(plan: RecoveryPlan, tell: Tell) -> Iterator[Survey]:
+def _held(plan: RecoveryPlan, tell: ProgressCallback) -> Iterator[Survey]:
     """Survey the plan's directories again, check that they are unchanged, and lock them during the block."""
     paths = [Path(one.path) for one in plan.directories]
     begins_with = Path(plan.begins_with) if plan.begins_with else None

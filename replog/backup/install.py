@@ -17,14 +17,14 @@ from pathlib import Path
 
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
-from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.genesis import read_genesis_file
 from replog.storage.datadir.layout import open_directory, read_identity
-from replog.storage.files.atomic import sync_folder
-from replog.storage.files.preallocation import is_of_no_space
-from replog.storage.lmdb.environment import DATA_FILE, put_in_place
+from replog.storage.files.atomic import fsync_directory
+from replog.storage.files.preallocation import is_disk_full_error
+from replog.storage.lmdb.environment import DATA_FILE, replace_data_file
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
-from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_folder
+from replog.storage.state.environment import FRESH_FOLDER, INCOMING_FOLDER, remove_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import read_genesis
 
@@ -55,7 +55,7 @@ def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _
                 )
             with open_pinned_log(opened.log_path) as log:
                 _check_fits(backup.facts, log, path, directory)
-                genesis = log.genesis() or read_genesis(opened.state_path) or noted_genesis(directory)
+                genesis = log.genesis() or read_genesis(opened.state_path) or read_genesis_file(directory)
                 _check_same_log(backup.facts, log, genesis, path, directory)
             _replace_state(backup, opened.state_path, progress)
         finally:
@@ -127,14 +127,14 @@ def _check_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes, path: Pa
 
 def _replace_state(backup: BackupFile, folder: Path, progress: Progress) -> None:
     fresh = folder / FRESH_FOLDER
-    remove_folder(fresh)  # left by a call that was killed
+    remove_directory(fresh)  # left by a call that was killed
     try:
         _load(backup, fresh, progress)
-        put_in_place(fresh / DATA_FILE, folder / DATA_FILE)
-        sync_folder(folder)
-        sync_folder(folder.parent)
+        replace_data_file(fresh / DATA_FILE, folder / DATA_FILE)
+        fsync_directory(folder)
+        fsync_directory(folder.parent)
     except (StorageError, StorageFull, Lacking) as error:
-        if not (isinstance(error, StorageFull) or is_of_no_space(error)):
+        if not (isinstance(error, StorageFull) or is_disk_full_error(error)):
             raise
         size = f"{backup.facts.stream_bytes / 2**20:,.1f} MiB"
         raise Refused(
@@ -142,8 +142,8 @@ def _replace_state(backup: BackupFile, folder: Path, progress: Progress) -> None
             "is unchanged. Free some space and run the command again."
         ) from None
     finally:
-        remove_folder(fresh)
-    remove_folder(folder / INCOMING_FOLDER)
+        remove_directory(fresh)
+    remove_directory(folder / INCOMING_FOLDER)
 
 
 def _load(backup: BackupFile, fresh: Path, progress: Progress) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import Meta, begin_new_life, read_meta
+from replog.apply.metadata import Meta, begin_new_timeline, read_meta
 from replog.apply.replay import Replayed, refuse_other_python, replay
 from replog.apply.sessions import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
@@ -31,7 +31,7 @@ _PROGRESS_INTERVAL_SLOTS = 1_000
 
 
 @attrs.frozen(kw_only=True)
-class Point:
+class RestoreTarget:
     """The target of a point-in-time recovery. If neither limit is set, the whole archive is replayed.
 
     Attributes:
@@ -73,7 +73,7 @@ def restore_backup(
     node: NodeId,
     founders: tuple[NodeId, ...],
     cluster: bytes = b"",
-    point: Point | None = None,
+    point: RestoreTarget | None = None,
     progress: Progress = lambda _done, _all: None,
 ) -> Restored:
     """Format ``directory`` for a founder of a new cluster that starts with the backup's state.
@@ -113,7 +113,7 @@ def restore_backup(
                         applier, slots, through=point.slot, until_ms=point.time_ms, digests=digests_of(segments)
                     )
                 stood = read_meta(store)
-                begin_new_life(store, bytes.fromhex(facts.cluster_id))
+                begin_new_timeline(store, bytes.fromhex(facts.cluster_id))
             finally:
                 store.close()
             return stood.digest
@@ -149,7 +149,7 @@ def _slots(segments: Sequence[Segment], facts: BackupFacts, progress: Progress) 
         yield slot, value
 
 
-def _segments(point: Point, facts: BackupFacts) -> list[Segment]:
+def _segments(point: RestoreTarget, facts: BackupFacts) -> list[Segment]:
     """Return the segments to replay. Raises ``Refused`` if the replay cannot reach ``point`` or could give other
     results.
     """

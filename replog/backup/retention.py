@@ -75,7 +75,7 @@ def place_of(target: Path, made_at_ms: int, slot: int) -> Path:
     return target / f"{datetime.fromtimestamp(made_at_ms / 1000, UTC).strftime(_TIME)}-slot-{slot}{_SUFFIX}"
 
 
-def shelved(folder: Path) -> list[StoredBackup]:
+def list_backups(folder: Path) -> list[StoredBackup]:
     """Return the backups in ``folder``, newest first, ignoring other files. Raises ``OSError``."""
     return sorted((_read_backup(path) for path in folder.iterdir() if path.suffix == _SUFFIX), reverse=True)
 

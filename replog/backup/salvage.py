@@ -19,11 +19,11 @@ import attrs
 
 from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
-from replog.paxos.disaster_recovery import Judgement, SurvivingLog, has_quorum, judge
+from replog.paxos.disaster_recovery import RecoverableLog, SurvivingLog, has_quorum, judge
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
-from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.genesis import read_genesis_file
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
 from replog.storage.datadir.migration import refuse_first_release
 from replog.storage.log.interface import Identity
@@ -32,12 +32,12 @@ from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.interface import MEMBERSHIP_KEY
 from replog.storage.state.read_only import read_genesis, read_members, verify_state
 
-Tell = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 """A callback that receives progress messages."""
 
 
 @attrs.frozen(kw_only=True)
-class Remnant:
+class SurvivingDirectory:
     """One surviving data directory.
 
     Attributes:
@@ -70,10 +70,10 @@ class Survey:
         lost_through: The last chosen slot that is in no log, or ``through``. A state at this slot connects to the logs.
     """
 
-    remnants: tuple[Remnant, ...]
+    remnants: tuple[SurvivingDirectory, ...]
     membership: Membership
-    judgement: Judgement
-    base: Remnant | None
+    judgement: RecoverableLog
+    base: SurvivingDirectory | None
     through: Slot
     lost_through: Slot
     backup: BackupFile | None
@@ -86,7 +86,7 @@ class Survey:
         return BEFORE_LOG if self.base is None else self.base.state_through or BEFORE_LOG
 
 
-def survey(paths: Sequence[Path], tell: Tell, backup: BackupFile | None = None) -> Survey:
+def survey(paths: Sequence[Path], tell: ProgressCallback, backup: BackupFile | None = None) -> Survey:
     """Inspect the surviving directories of a cluster.
 
     Args:
@@ -119,7 +119,7 @@ def survey(paths: Sequence[Path], tell: Tell, backup: BackupFile | None = None) 
     return found
 
 
-def _judged(remnants: tuple[Remnant, ...], backup: BackupFile | None = None) -> Survey:
+def _judged(remnants: tuple[SurvivingDirectory, ...], backup: BackupFile | None = None) -> Survey:
     """Combine directories of one cluster, and optionally a backup that is ahead of them, into a ``Survey``."""
     membership = max((remnant.membership for remnant in remnants), key=lambda one: one.version)
     saved_through = BEFORE_LOG
@@ -150,7 +150,7 @@ def _refuse_quorum(found: Survey) -> None:
         )
 
 
-def _inspect(path: Path, tell: Tell) -> Remnant:
+def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
     tell(f"reading {path}")
     refuse_unformatted(path)
     if holder := holder_of(path):
@@ -167,10 +167,10 @@ def _inspect(path: Path, tell: Tell) -> Remnant:
         accepted = tuple(record for record in records if isinstance(record, AcceptedSlot))
         compacted_through = log.position().compacted_through
         log_mark = repr((log.position(), len(log.journal.groups), chosen_through, accepted))
-        genesis = log.genesis() or read_genesis(path / STATE_FOLDER) or noted_genesis(path)
+        genesis = log.genesis() or read_genesis(path / STATE_FOLDER) or read_genesis_file(path)
     state_through, installed_through, state_mark, problem = _state(path)
     problems += filter(None, [distrust, problem])
-    return Remnant(
+    return SurvivingDirectory(
         path=path,
         identity=identity,
         membership=membership,
@@ -225,7 +225,7 @@ def _state(path: Path) -> tuple[Slot | None, Slot, str, str]:
 class _Logs:
     """A context manager that keeps the logs of all surviving directories open for reading."""
 
-    def __init__(self, remnants: Sequence[Remnant]) -> None:
+    def __init__(self, remnants: Sequence[SurvivingDirectory]) -> None:
         self._remnants = remnants
         self._stack = ExitStack()
         self._logs: list[PinnedLog] = []

@@ -31,7 +31,7 @@ import msgspec
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import stamp_of
-from replog.storage.files.atomic import open_anew, sync_folder, write_at
+from replog.storage.files.atomic import create_private_file, fsync_directory, write_at
 from replog.storage.files.header import PAGE_BYTES, encode_page, read_page
 
 _ENDING: Final = ".segment"
@@ -90,7 +90,7 @@ class SegmentWriter:
         self._cluster_id = cluster_id
         self._previous = previous
         self._partial = folder / f"new{_ENDING}.partial"
-        self._descriptor = open_anew(self._partial)
+        self._descriptor = create_private_file(self._partial)
         self._position = PAGE_BYTES
         self._packer = zlib.compressobj(_LEVEL)
         self._sum = hashlib.sha256()
@@ -134,11 +134,11 @@ class SegmentWriter:
         os.close(self._descriptor)
         path = self._folder / f"{self._first:020}-{self._last:020}{_ENDING}"
         self._partial.rename(path)
-        sync_folder(self._folder)
-        return look_at_segment(path)
+        fsync_directory(self._folder)
+        return read_segment_header(path)
 
 
-def look_at_segment(path: Path) -> Segment:
+def read_segment_header(path: Path) -> Segment:
     """Read a segment's header. Raises ``OSError``, and ``Refused`` or ``Damaged`` as ``read_page`` does."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -201,7 +201,7 @@ def chains(folder: Path) -> list[list[Segment]]:
     """
     found: list[list[Segment]] = []
     for path in sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name)):
-        segment = look_at_segment(path)
+        segment = read_segment_header(path)
         previous = found[-1][-1] if found else None
         if not segment.facts.previous:
             found.append([segment])
@@ -219,7 +219,7 @@ def chains(folder: Path) -> list[list[Segment]]:
     return found
 
 
-def look_over(folder: Path) -> Iterator[bool]:
+def scrub_archive(folder: Path) -> Iterator[bool]:
     """Verify an archive that may be growing, and yield True after each segment. Raises ``Damaged`` or ``OSError``."""
     with suppress(FileNotFoundError):  # deleted meanwhile; the next pass finds any gap
         for chain in chains(folder):

@@ -23,7 +23,7 @@ from typing import Any, TypeGuard
 import cyclopts
 
 from replog.errors import ReplogError, leaves
-from replog.process.resources import lack_of, remedy_of
+from replog.process.resources import exhaustion_errno, remedy_of
 
 from .exit_codes import NEXT_STEPS, ExitCode
 from .printing import flush_or_discard, note, print_json, ready_streams
@@ -175,7 +175,7 @@ def _is_invalid_utf8(error: BaseException) -> TypeGuard[UnicodeEncodeError]:
 def is_trouble(error: BaseException) -> bool:
     """Return whether ``error`` is an OS failure or resource exhaustion rather than a bug, and needs no traceback."""
     is_named = isinstance(error, OSError) and (error.filename is not None or error.errno not in _BUG_ERRNOS)
-    return is_named or lack_of(error) != 0
+    return is_named or exhaustion_errno(error) != 0
 
 
 def _report(error: BaseException, *, is_json: bool) -> int:
@@ -202,7 +202,7 @@ def _report(error: BaseException, *, is_json: bool) -> int:
 
 def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
     """Return the message, the advice and the exit code for an OS failure or resource exhaustion."""
-    code = ExitCode.UNREACHABLE if lack_of(error) in _TRANSIENT_ERRNOS else ExitCode.USAGE
+    code = ExitCode.UNREACHABLE if exhaustion_errno(error) in _TRANSIENT_ERRNOS else ExitCode.USAGE
     remedy = remedy_of(error)
     step = remedy and f"{remedy}."
     if not isinstance(error, OSError):

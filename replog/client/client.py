@@ -48,7 +48,7 @@ from .arguments import (
 )
 from .call import Receipt
 from .core.endpoints import Endpoints
-from .core.reads import Answer, Question, Read
+from .core.reads import AdminRequest, Answer, Read
 from .core.retry import Backoff
 from .dialer import Dialer
 from .follow import FollowedLog, Follower
@@ -134,7 +134,7 @@ class Client:
         try:
             await self._loop.park(call)
         except BaseException:
-            self._io_loop.session.forsake(call)
+            self._io_loop.session.abandon_call(call)
             raise
         if call.error is not None:
             raise call.error
@@ -172,7 +172,7 @@ class Client:
         try:
             await self._loop.park(call)
         except BaseException:
-            self._io_loop.session.forsake(call)
+            self._io_loop.session.abandon_call(call)
             raise
         if call.error is not None:
             call.error.results = tuple(call.results)
@@ -282,9 +282,9 @@ class Client:
         node = node_number(target)
         deadline_s = self._deadline_s(timeout)
         backoff = Backoff(self._options.retry_first_s, self._options.retry_max_s, self._random)
-        question: Question | None = None
+        question: AdminRequest | None = None
         while True:
-            question = Question(TransferRequest(self._io_loop.reads.take_id(), node), deadline_s, after=question)
+            question = AdminRequest(TransferRequest(self._io_loop.reads.take_id(), node), deadline_s, after=question)
             answer = await self._ask(question, TransferAnswer)
             if answer.is_accepted:
                 return
@@ -363,9 +363,9 @@ class Client:
         # Pin the version, because the request is also resent after a lost connection.
         if if_version is None and not asked.is_dry_run:
             asked = attrs.evolve(asked, if_version=await self._leader_version(deadline_s))
-        question: Question | None = None
+        question: AdminRequest | None = None
         while True:
-            question = Question(asked.request(self._io_loop.reads.take_id()), deadline_s, after=question)
+            question = AdminRequest(asked.request(self._io_loop.reads.take_id()), deadline_s, after=question)
             answer = await self._ask(question, ChangeMembersAnswer)
             if answer.code in _ACCEPTED:
                 return await self._await_version(asked, answer.version, deadline_s, backoff)
@@ -417,7 +417,7 @@ class Client:
         self._io_loop.begin(call, now_s)
         return call
 
-    async def _ask(self, question: Question, reply_type: type[_Reply]) -> _Reply:
+    async def _ask(self, question: AdminRequest, reply_type: type[_Reply]) -> _Reply:
         self._check_usable()
         self._io_loop.ask(question)
         try:
@@ -432,7 +432,7 @@ class Client:
 
     async def _report(self, deadline_s: float) -> NodeStatus:
         """Request the connected node's status. Raises ``Unavailable`` on a timeout or an undecodable reply."""
-        answer = await self._ask(Question(StatusRequest(self._io_loop.reads.take_id()), deadline_s), Status)
+        answer = await self._ask(AdminRequest(StatusRequest(self._io_loop.reads.take_id()), deadline_s), Status)
         try:
             return decode_status(answer.report)
         except FrameError as error:
@@ -443,7 +443,7 @@ class Client:
     async def _leader_version(self, deadline_s: float) -> int:
         """Return the leader's membership version, which it reports when it refuses a dry run without voters."""
         probe = ChangeMembersRequest(self._io_loop.reads.take_id(), (), is_dry_run=True)
-        return (await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)).version
+        return (await self._ask(AdminRequest(probe, deadline_s), ChangeMembersAnswer)).version
 
     async def _read_members(self, deadline_s: float) -> Members:
         return members_of(await self._report(deadline_s))
@@ -491,10 +491,12 @@ class Client:
         A dry run finds that out: a leader refuses it while a change is open. Dry runs stay out of the audit log.
         """
         probe = attrs.evolve(asked, is_dry_run=True).request(self._io_loop.reads.take_id())
-        answer = await self._ask(Question(probe, deadline_s), ChangeMembersAnswer)
+        answer = await self._ask(AdminRequest(probe, deadline_s), ChangeMembersAnswer)
         if answer.code:
             return answer
-        return await self._ask(Question(asked.request(self._io_loop.reads.take_id()), deadline_s), ChangeMembersAnswer)
+        return await self._ask(
+            AdminRequest(asked.request(self._io_loop.reads.take_id()), deadline_s), ChangeMembersAnswer
+        )
 
     # --- lifecycle ---
 

@@ -23,7 +23,7 @@ from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_pa
 from .core.endpoints import Endpoints
 from .core.keepalive import Verdict
 from .core.protocol import ClientProtocol
-from .core.reads import Question, Read
+from .core.reads import AdminRequest, Read
 from .options import ClientOptions
 from .waiters import Loop, Parked, ParkedCall
 
@@ -97,10 +97,10 @@ class IoLoop:
         try:
             await self._park(read)
         except BaseException:
-            self.reads.forsake()
+            self.reads.abandon_call()
             raise
 
-    def ask(self, question: Question) -> None:
+    def ask(self, question: AdminRequest) -> None:
         self.reads.ask(question)
         self._notify()
 

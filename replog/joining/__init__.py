@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from replog.pki.ca import Authority
 
 
-def making() -> type[Authority]:
+def load_authority_class() -> type[Authority]:
     """Import and return the certificate authority class. Raises ``ConfigError`` if ``cryptography`` is missing."""
     try:
         from replog.pki.ca import Authority

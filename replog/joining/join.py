@@ -23,7 +23,7 @@ from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.membership import Member, Membership
-from replog.storage.datadir.format import is_unused, unmake
+from replog.storage.datadir.format import is_unused, undo_format
 from replog.storage.datadir.genesis import note_genesis
 from replog.storage.datadir.inspection import read_genesis_of
 from replog.storage.datadir.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
@@ -64,7 +64,7 @@ async def join_directory(
         except Refused as refused:
             if not _is_lost(refused) or not left:
                 if is_new:
-                    unmake(directory)
+                    undo_format(directory)
                 raise
         else:
             with formatting(directory):
@@ -103,7 +103,7 @@ def _formatted(directory: Path, status: NodeStatus, members: Members) -> tuple[I
     if found is not None:
         check_cluster(directory, found, status)
     if (found is None or _is_taken(found, members)) and is_unused(directory):
-        unmake(directory)
+        undo_format(directory)
         found = None
     if found is not None:
         return found, False

@@ -76,7 +76,7 @@ def seconds_left(deadline_s: float) -> float:
     return max(0.0, deadline_s - anyio.current_time())
 
 
-async def carry_out(
+async def submit_change(
     client: Client, plan: Planner, *, timeout_s: float, if_version: int | None = None, is_dry_run: bool = False
 ) -> Change:
     """Submit a membership change. After a concurrent change, plan again from the new members.

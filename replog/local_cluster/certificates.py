@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from replog.client import TlsOptions
-from replog.joining import making
+from replog.joining import load_authority_class
 from replog.pki.ca_directory import KEY_FILE
 
 from .workdir import CLUSTER_ID_FILE
@@ -31,7 +31,7 @@ class Certificates:
     def __init__(self, folder: Path, settings: Mapping[str, object]) -> None:
         self._folder = folder / "certificates"
         self._cluster_id = folder / CLUSTER_ID_FILE
-        self._authority_class = making()
+        self._authority_class = load_authority_class()
         self._authority: Authority | None = None
         configured = settings.get("tls", {})
         self._configured = dict(configured) if isinstance(configured, Mapping) else {}

@@ -22,7 +22,7 @@ from replog.client import Client, ClientOptions, TlsOptions, ask_status, connect
 from replog.config import environment_variables
 from replog.errors import ReplogError, Unavailable
 from replog.joining import join_directory
-from replog.joining.membership_changes import carry_out, promoting, removing, seconds_left, wait_until_retired
+from replog.joining.membership_changes import promoting, removing, seconds_left, submit_change, wait_until_retired
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free
@@ -41,7 +41,7 @@ from .workdir import (
     hold_address,
     is_changed,
     is_its_own,
-    last_words,
+    log_tails,
     members_in,
     toml,
 )
@@ -216,7 +216,7 @@ class LocalCluster:
             self._spawn(name)
             await self._wait_until_answering(name, timeout_s=seconds_left(deadline_s))
             if not is_learner:
-                await carry_out(client, promoting(name), timeout_s=seconds_left(deadline_s))
+                await submit_change(client, promoting(name), timeout_s=seconds_left(deadline_s))
         return name
 
     async def remove(self, name: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
@@ -229,7 +229,7 @@ class LocalCluster:
         """
         deadline_s = anyio.current_time() + timeout_s
         async with self.client(name="remove") as client:
-            change = await carry_out(client, removing(name), timeout_s=seconds_left(deadline_s))
+            change = await submit_change(client, removing(name), timeout_s=seconds_left(deadline_s))
             await wait_until_retired(client, change, timeout_s=seconds_left(deadline_s))
         await self.forget(name)
 
@@ -303,7 +303,7 @@ class LocalCluster:
             raise Unavailable(f"{name} exited with code {code}. {self._log_tails()}")
 
     def _log_tails(self) -> str:
-        return last_words(self.folder, self.nodes)
+        return log_tails(self.folder, self.nodes)
 
     def client(self, *, name: str = "", options: ClientOptions | None = None) -> AbstractAsyncContextManager[Client]:
         """Return an async context manager for a client of this cluster.

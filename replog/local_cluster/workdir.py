@@ -154,7 +154,7 @@ def check_folder(folder: Path, replicas: int) -> None:
         raise ConfigError(f"{folder / links[0]} is a symbolic link; remove it, or choose another directory.")
 
 
-def last_words(folder: Path, names: Iterable[str]) -> str:
+def log_tails(folder: Path, names: Iterable[str]) -> str:
     """Return the last log lines of the named nodes, for an error message."""
     tails = []
     for name in names:

@@ -20,7 +20,7 @@ from replog.errors import ClusterReplaced, ConfigError, Refused
 from replog.paxos.ballot import NodeId
 from replog.wire.addresses import split_address
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.principal import impostor
+from replog.wire.principal import identity_mismatch
 
 from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES, Address
@@ -30,7 +30,7 @@ from .tls.credentials import Credentials
 DIAL_TIMEOUT_S = 0.5
 ATTEMPT_S = 0.25
 """How long a connection attempt runs alone before another attempt starts concurrently."""
-GREETING_TIMES = 4
+HANDSHAKE_TIMEOUT_FACTOR = 4
 """The minimum handshake timeout, as a multiple of the TCP connect time.
 
 A handshake over TLS takes three round trips, and one more if a packet is lost.
@@ -38,7 +38,7 @@ A handshake over TLS takes three round trips, and one more if a packet is lost.
 FRAME_BYTES_MAX = 64 * 2**20
 LINK_UNSENT_BYTES_MAX = 64 * 2**20
 
-STILL_LOOKING = "its name is still being looked up"
+DNS_PENDING = "its name is still being looked up"
 
 Dial = Callable[[str, bytes], Awaitable[tuple[Link, Welcome]]]
 """The type of ``dial`` with every argument bound except the address and the cluster id."""
@@ -83,7 +83,7 @@ async def dial(
         with suppress(ConfigError):  # keep using the previously loaded files
             credentials.reload()
     sock, connecting_s = await _timed_socket(host, port, timeout_s)
-    handshake_s = max(timeout_s, GREETING_TIMES * connecting_s)
+    handshake_s = max(timeout_s, HANDSHAKE_TIMEOUT_FACTOR * connecting_s)
     try:
         with anyio.fail_after(handshake_s):
             link, welcome = await greet(sock, cluster, name, credentials)
@@ -140,7 +140,7 @@ async def _handshake(
         link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name)))
         frames = await link.receive()
         welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
-        if not welcome.refusal and (why := impostor(link.principal, NodeId(welcome.node))):
+        if not welcome.refusal and (why := identity_mismatch(link.principal, NodeId(welcome.node))):
             raise Untrusted(why)
     except BaseException:
         link.close()
@@ -158,7 +158,7 @@ async def secure_dialled(link: Link, credentials: Credentials) -> None:
         raise Untrusted(str(error)) from error
 
 
-def told_address(address: str) -> tuple[str, int]:
+def split_advertised_address(address: str) -> tuple[str, int]:
     """Split an address that a node may have advertised. Raise ``OSError`` if it is malformed, as if unreachable."""
     try:
         return split_address(address)
@@ -206,7 +206,7 @@ async def _timed_socket(host: str, port: int, timeout_s: float) -> tuple[socket.
         with anyio.fail_after(timeout_s):
             addresses = await NAMES.addresses_of(host)
     except TimeoutError:
-        raise TimeoutError(STILL_LOOKING) from None
+        raise TimeoutError(DNS_PENDING) from None
     try:
         with anyio.fail_after(timeout_s):
             return await _first_connected(host, port, addresses)

@@ -180,7 +180,7 @@ class Link:
                 async with credentials.handshakes.turn(self):
                     if self.is_closed:
                         raise LinkClosed("this end closed the link")
-                    if tls.shake_hands():
+                    if tls.advance_handshake():
                         break
                 await self._wait_readable(self._sock)
         except TlsError as error:
@@ -341,7 +341,7 @@ class Link:
         if self._budget is not None:
             self._budget.forget(self)
         if self._tls is not None:
-            self._tls.say_farewell()
+            self._tls.send_close_notify()
         anyio.notify_closing(self._sock)
         self._sock.close()
         self._has_unsent.set()

@@ -47,7 +47,7 @@ def look_up(host: str) -> list[Address]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        raise UnknownHost(why_unknown(error)) from error
+        raise UnknownHost(describe_dns_error(error)) from error
     addresses = [Address(family, str(where[0]), int(where[3]) if len(where) > 3 else 0) for family, *_, where in found]
     if not addresses:
         raise UnknownHost("unknown host")
@@ -59,7 +59,7 @@ def is_passing(error: BaseException) -> bool:
     return isinstance(error, socket.gaierror) and error.errno in (socket.EAI_AGAIN, socket.EAI_SYSTEM)
 
 
-def why_unknown(error: BaseException) -> str:
+def describe_dns_error(error: BaseException) -> str:
     """Return a short description of a DNS error."""
     if is_passing(error):
         return f"its name can't be looked up at the moment ({str(getattr(error, 'strerror', error)).lower()})"

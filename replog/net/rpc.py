@@ -14,10 +14,10 @@ import attrs
 
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
-from replog.wire.codec import VISITOR_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
+from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.link_progress import HANGS
 
-from .dial import DIAL_TIMEOUT_S, STILL_LOOKING, connected_socket, greet, in_words, told_address
+from .dial import DIAL_TIMEOUT_S, DNS_PENDING, connected_socket, greet, in_words, split_advertised_address
 from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES
 from .tls.credentials import Credentials, TlsChoice, credentials_of
@@ -69,11 +69,11 @@ async def ask(
     problem, is_refusal = "", False
     host = ""
     try:
-        host, port = told_address(address)
+        host, port = split_advertised_address(address)
         with anyio.fail_after(timeout_s):
             reply = await connection.ask(host, port, question, wanted)
     except TimeoutError as error:
-        connect_problem = STILL_LOOKING if NAMES.is_unanswered(host) else in_words(error)
+        connect_problem = DNS_PENDING if NAMES.is_unanswered(host) else in_words(error)
         problem = HANGS if connection.is_connected else connect_problem
     except (OSError, LinkClosed, FrameError) as error:
         problem, is_refusal = in_words(error), isinstance(error, Untrusted)
@@ -134,7 +134,7 @@ class _OneShotConnection:
             is_last = tried >= NAMES.count(host)
             try:
                 with anyio.fail_after(math.inf if is_last else DIAL_TIMEOUT_S):
-                    link, welcome = await greet(sock, self._cluster, VISITOR_NAME, self._credentials)
+                    link, welcome = await greet(sock, self._cluster, ONE_SHOT_CLIENT_NAME, self._credentials)
             except (OSError, LinkClosed, FrameError):
                 if is_last:
                     raise

@@ -61,7 +61,7 @@ from .runtime.rollback_check import ASKED_WITHIN_S, RollbackCheck
 from .runtime.state_worker import StatePort
 from .runtime.timer import Alarm
 from .settings import ReplicaConfig
-from .transport.authentication import Trust
+from .transport.authentication import TlsPolicy
 from .transport.certificate_reload import CertificateReloader
 from .transport.link_log import LinkLog
 from .transport.transport import Transport
@@ -117,12 +117,12 @@ class Node:
             config,
             self.log,
             put=self.put,
-            put_at_once=self.put_at_once,
+            put_and_run_turn=self.put_and_run_turn,
             fail=self.fail,
             is_state_full=self.is_full,
         )
         self.state_port = StatePort(state_store, self.put)
-        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put, self.put_at_once)
+        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put, self.put_and_run_turn)
         self._link_log = LinkLog(self.log, trio.current_time)
         self.transport = Transport(
             self.node,
@@ -130,7 +130,7 @@ class Node:
             config.transport,
             self._link_log,
             Budget(config.node.clients_bytes_max),
-            Trust(config.tls),
+            TlsPolicy(config.tls),
             member_count=len(config.members),
         )
         self.certificates = CertificateReloader(self.transport, self.log)
@@ -139,9 +139,9 @@ class Node:
         driver, trust = self.driver, self.transport.trust
         self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.long_turns, config.data_dir)
         self.rollback_check = RollbackCheck(
-            driver.replica, driver.peer_handler, self.log, self.put_at_once, partial(_request_watermark, trust)
+            driver.replica, driver.peer_handler, self.log, self.put_and_run_turn, partial(_request_watermark, trust)
         )
-        self._identity_requests = IdentityRequests(identity, driver.identity_check, trust, self.put_at_once)
+        self._identity_requests = IdentityRequests(identity, driver.identity_check, trust, self.put_and_run_turn)
         self.address = config.bind or driver.peer_handler.address_book.own_address  # empty if no address is known
         self.link_handler.open(
             Handshake(identity, config, memory, driver, self.transport.peer_links), driver, self.transport
@@ -306,7 +306,7 @@ class Node:
         self._driver_input.put(event)
         self._wake()
 
-    def put_at_once(self, event: Event) -> None:
+    def put_and_run_turn(self, event: Event) -> None:
         """Queue an event and run a driver turn immediately."""
         self._driver_input.put(event)
         self.guarded(self._turn)
@@ -370,7 +370,7 @@ class Node:
             Unavailable: The node has failed.
         """
         if self.applier.is_inside_slot or self.driver.apply_queue.deadline_s < math.inf:
-            self.put_at_once(SlotAwaited())
+            self.put_and_run_turn(SlotAwaited())
         answered = None if self.applier.is_inside_slot else self.guarded(self.driver.answer_stale, request)
         if self._failure is not None:
             raise Unavailable("this replica has failed; see the error that stopped it") from self._failure
@@ -397,7 +397,7 @@ class Node:
         return trio.current_time() - self._began_s
 
 
-async def _request_watermark(trust: Trust, address: str) -> Answer[Status]:
+async def _request_watermark(trust: TlsPolicy, address: str) -> Answer[Status]:
     return await ask(address, StatusRequest(1, "memory"), Status, timeout_s=ASKED_WITHIN_S, tls=trust.shown)
 
 

@@ -10,9 +10,9 @@ import attrs
 from attrs.validators import ge, gt
 
 from replog.apply.sessions import SessionOptions
-from replog.net.tls.credentials import TlsOptions, whole_path
+from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
-from replog.paxos.option_validation import kinds_checked
+from replog.paxos.option_validation import with_type_checks
 from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
@@ -25,7 +25,7 @@ ENVELOPES_BYTES_MAX: Final = 64 * KIB
 """The allowance for message headers in one frame, in addition to the values that it carries."""
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class TransportOptions:
     """Limits and timeouts for a node's network connections: the ``[transport]`` section."""
 
@@ -61,7 +61,7 @@ class TransportOptions:
     client_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class NodeOptions:
     """Limits and intervals for one node, outside the Paxos protocol: the ``[node]`` section.
 
@@ -141,7 +141,7 @@ def _check_admin_address(_options: object, _attribute: object, address: str | No
             raise ValueError(f"address: {error}") from None
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class AdminOptions:
     """The read-only HTTP listener for metrics, health checks and the status page: the ``[admin]`` section.
 
@@ -157,7 +157,7 @@ class AdminOptions:
 def _as_path(path: object) -> Path:
     if not isinstance(path, str | Path) or not str(path) or "\0" in str(path):
         raise TypeError(f"data_dir must be a str or a pathlib.Path, not {path!r:.100}")
-    return whole_path(path)
+    return absolute_path(path)
 
 
 def _by_node(members: Mapping[NodeId, str] | Mapping[str, str]) -> dict[NodeId, str]:

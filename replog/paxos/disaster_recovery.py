@@ -52,7 +52,7 @@ class SurvivingLog:
 
 
 @attrs.frozen(kw_only=True)
-class Judgement:
+class RecoverableLog:
     """The part of the log that can be recovered.
 
     Attributes:
@@ -82,7 +82,9 @@ def has_quorum(memberships: Collection[Membership], remains: Collection[Survivin
     return all(membership.is_quorum(_trusted(remains) - stranded(membership, remains)) for membership in memberships)
 
 
-def judge(membership: Membership, remains: Collection[SurvivingLog], *, saved_through: Slot = BEFORE_LOG) -> Judgement:
+def judge(
+    membership: Membership, remains: Collection[SurvivingLog], *, saved_through: Slot = BEFORE_LOG
+) -> RecoverableLog:
     """Work out which slots can be recovered from the surviving logs.
 
     Args:
@@ -102,7 +104,7 @@ def judge(membership: Membership, remains: Collection[SurvivingLog], *, saved_th
     have_lost_quorum = [one.is_quorum(set(one.voters) - trusted) for one in memberships]
     count = values.index(None) if have_lost_quorum[0] and None in values else len(values)
     reported = {record.slot for one in remains for record in one.accepted}
-    return Judgement(
+    return RecoverableLog(
         memberships=memberships,
         chosen_through=chosen_through,
         open_slots=tuple(values[:count]),

@@ -22,7 +22,7 @@ _KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
 """For each annotation, as written in the source: the accepted types, and their description in error messages."""
 
 
-def kinds_checked(_class: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Attribute[Any]]:
+def with_type_checks(_class: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Attribute[Any]]:
     """Add a type check to each field. Use it as ``@attrs.frozen(field_transformer=kinds_checked)``.
 
     The check raises ``TypeError`` for a wrong type and ``ValueError`` for an excessive number. It is a converter, so

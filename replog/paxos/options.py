@@ -8,13 +8,13 @@ from typing import Final
 import attrs
 from attrs.validators import ge, gt
 
-from .option_validation import kinds_checked
+from .option_validation import with_type_checks
 
 ACCEPT_AHEAD_MAX: Final = 16_384
 """The upper bound of ``accept_ahead_slots_max``, well below the limit on the slots that a peer may report."""
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class PaxosOptions:
     """The limits and timeouts of a replica. They must be the same on every member of a cluster.
 

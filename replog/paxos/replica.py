@@ -60,7 +60,7 @@ from .shared.outbox import Outbox, Size
 from .shared.peers import Peer, Peers
 from .shared.pending_writes import PendingWrites
 from .values import decode_membership, stamp_of
-from .watermark import NO_MEMORY, Watermark
+from .watermark import EMPTY_WATERMARK, Watermark
 
 if not __debug__:
     raise RuntimeError(
@@ -109,7 +109,6 @@ class Replica:
         self._reads = Reads(options, outbox, local_state)
         self._election = Election(options, outbox, local_state, peers, random, now_s)
         self.failure_detector = self._election.failure_detector
-        self.standing, self.hearing = self.local_state, self.failure_detector  # aliases
         self._divergence = Divergence(outbox, local_state, peers)
         self._log_time = LogTime(options, outbox, local_state, peers, now_s, time_ms)
         self._pending_writes = PendingWrites(node)
@@ -288,9 +287,9 @@ class Replica:
 
     # --- links and disk ---
 
-    def on_doubted(self, *, is_doubted: bool) -> None:
+    def on_rollback_suspected(self, *, is_doubted: bool) -> None:
         """Suspend or resume voting, even for this node's own proposals, while a disk rollback is suspected (P9)."""
-        self._local_state.on_doubted(is_doubted=is_doubted)
+        self._local_state.on_rollback_suspected(is_doubted=is_doubted)
         if is_doubted:
             self._leadership.step_down("it may have forgotten what it said")
 
@@ -571,7 +570,7 @@ class Replica:
     @property
     def memory(self) -> Watermark:
         """This node's watermark, which peers' records are compared with to detect a rollback. Empty if it abstains."""
-        return NO_MEMORY if self._local_state.abstain_reason else self._acceptor.memory
+        return EMPTY_WATERMARK if self._local_state.abstain_reason else self._acceptor.memory
 
     def is_damaged(self, slot: Slot) -> bool:
         """Return whether the log record of ``slot`` is known to be corrupt, so that rereading it is useless."""

@@ -36,5 +36,5 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return ""
 
 
-NO_MEMORY = Watermark()
+EMPTY_WATERMARK = Watermark()
 """The empty watermark, used when nothing is known about a node or nothing should be compared."""

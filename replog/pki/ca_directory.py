@@ -30,7 +30,7 @@ HOLDER_DAYS: Final = 365
 
 
 @attrs.frozen
-class Holder:
+class IssuedCertificate:
     """The certificate of a node or client, and the directory that holds it."""
 
     folder: Path
@@ -43,9 +43,11 @@ def holder_folders(folder: Path) -> list[Path]:
     return [folder] if (folder / name).exists() else [path.parent for path in folder.glob(f"*/{name}")]
 
 
-def holders(folder: Path) -> list[Holder]:
+def holders(folder: Path) -> list[IssuedCertificate]:
     """Return the certificates of ``holder_folders``, nodes first. Raises ``ConfigError``."""
-    found = [Holder(one, certificate_in(str(one / FOLDER_FILES["certificate"]))) for one in holder_folders(folder)]
+    found = [
+        IssuedCertificate(one, certificate_in(str(one / FOLDER_FILES["certificate"]))) for one in holder_folders(folder)
+    ]
     return sorted(found, key=lambda one: (one.certificate.principal.kind != "node", one.certificate.principal.name))
 
 
@@ -62,9 +64,9 @@ def problem_of(folder: Path) -> str:
     holder = TlsChannel(client_context, is_server=False)
     server = TlsChannel(credentials.context(is_server=True), is_server=True)
     try:
-        while not server.shake_hands():
+        while not server.advance_handshake():
             holder.put(server.take())
-            holder.shake_hands()
+            holder.advance_handshake()
             server.put(holder.take())
     except TlsError as error:
         return str(error)

@@ -65,7 +65,7 @@ If LMDB reports an environment as closed while we use it, it closed it after fai
 """
 
 
-def lack_of(error: BaseException | None) -> int:
+def exhaustion_errno(error: BaseException | None) -> int:
     """Return the errno of the resource that ``error`` reports as exhausted, or 0 for any other error."""
     match error:
         case OSError():
@@ -81,7 +81,7 @@ def lack_of(error: BaseException | None) -> int:
 
 def remedy_of(error: BaseException) -> str:
     """Return advice for an operating system error, or "" if there is none."""
-    code = (error.errno or 0) if isinstance(error, OSError) else lack_of(error)
+    code = (error.errno or 0) if isinstance(error, OSError) else exhaustion_errno(error)
     if code == errno.EAGAIN and isinstance(error, OSError | RuntimeError) and getattr(error, "filename", None) is None:
         return _NO_PROCESS  # an EAGAIN without a file name comes from starting a thread or a process
     return _REMEDIES.get(code, "")
@@ -92,7 +92,7 @@ def lacking(what: object, error: BaseException) -> Lacking | None:
 
     ``what`` describes the failed operation. The advice fits both a node and a command that only reads a directory.
     """
-    if not lack_of(error):
+    if not exhaustion_errno(error):
         return None
     return Lacking(f"{what}: {error}. The stored data is not at fault: {remedy_of(error)}, then start again.")
 
@@ -113,7 +113,7 @@ def take_descriptors(wanted: int) -> int:
     return wanted if soft == resource.RLIM_INFINITY else soft
 
 
-def descriptors_to_come() -> int:
+def descriptors_hard_limit() -> int:
     """Return the hard limit of open files."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 2**31 if hard == resource.RLIM_INFINITY else hard

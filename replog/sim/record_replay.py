@@ -27,7 +27,7 @@ from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
 from replog.node.interface.ports import Ports
 from replog.node.recording.describe import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
-from replog.node.recording.interceptors import DriverDependencies, Jobs, WatchedValue, fenced
+from replog.node.recording.interceptors import DriverDependencies, Jobs, WatchedValue, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER
 from replog.node.recording.redaction import Contents
 from replog.node.settings import NodeOptions
@@ -200,7 +200,7 @@ class _ReplayedNode:
         self.tape = _ReadingTape(beginning, say)
         nowhere: Any = None
         ports = Ports(log=nowhere, state=nowhere, peers=nowhere, clients=nowhere)
-        dependencies = fenced(
+        dependencies = intercepted(
             self.tape,
             DriverDependencies(
                 make_applier=nowhere,

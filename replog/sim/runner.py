@@ -18,7 +18,7 @@ from functools import partial
 
 import msgspec
 
-from replog.apply.replay import interrupts_heard_again
+from replog.apply.replay import repeat_interrupts
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
 
@@ -309,7 +309,7 @@ def run_seed(
         changes=changes,
     )
     try:
-        with interrupts_heard_again():
+        with repeat_interrupts():
             simulation.run()
     except ViolationFound as found:
         return simulation.result(found.violation)

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 import msgspec
 
 from replog.apply.fixed_stack import FRAMES
-from replog.apply.loader import load_state_machine, users_own
+from replog.apply.loader import call_user_code, load_state_machine
 from replog.errors import ConfigError
 from replog.state_machine import Command, State, StateMachine, StateView
 
@@ -229,7 +229,7 @@ class UsersWorkload:
 
     def machine(self) -> StateMachine:
         """Return a new state machine. Raise ``ConfigError`` if it is not an instance of the class to test."""
-        made = users_own(f"machine() of {self._where} fails", self._given.machine)
+        made = call_user_code(f"machine() of {self._where} fails", self._given.machine)
         if not isinstance(made, self._machine):
             what = f"the class {made.__name__} itself" if isinstance(made, type) else f"a {type(made).__name__}"
             raise ConfigError(
@@ -275,6 +275,6 @@ def load_workload(state_machine: str | None) -> Workload:
     machine = type(load_state_machine(state_machine))
     module = importlib.import_module(state_machine.partition(":")[0])
     if hasattr(module, "sim_workload"):
-        given = users_own(f"sim_workload() of {module.__name__} fails", module.sim_workload)
+        given = call_user_code(f"sim_workload() of {module.__name__} fails", module.sim_workload)
         return UsersWorkload(given, machine, module.__name__)
     return BytesWorkload(state_machine, machine)

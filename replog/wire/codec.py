@@ -28,7 +28,7 @@ from msgspec import Meta
 from replog.errors import ReplogError
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.messages import Message
-from replog.paxos.watermark import NO_MEMORY, Watermark
+from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
 
@@ -68,7 +68,7 @@ class Kind(enum.IntEnum):
     """A list of ``client_messages.NodeMessage``."""
 
 
-VISITOR_NAME = "replog command"
+ONE_SHOT_CLIENT_NAME = "replog command"
 """The client name that marks a one-shot connection. Nodes reserve some connection slots for these."""
 
 
@@ -91,7 +91,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     name: str = ""
     terms: tuple[tuple[str, str], ...] = ()
     version: int = 0
-    remembered: Watermark = NO_MEMORY
+    remembered: Watermark = EMPTY_WATERMARK
     sought: int = 0
     lineage: Lineage = UNKNOWN
 
@@ -122,7 +122,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
     version: int = 0
     replaces: bytes = b""
     name: str = ""
-    remembered: Watermark = NO_MEMORY
+    remembered: Watermark = EMPTY_WATERMARK
     is_leading: bool = True
     lineage: Lineage = UNKNOWN
 

@@ -30,7 +30,7 @@ ANONYMOUS = Principal()
 """The identity of a peer or client that connects without TLS or without a certificate."""
 
 
-def impostor(principal: Principal, node: NodeId) -> str:
+def identity_mismatch(principal: Principal, node: NodeId) -> str:
     """Return why ``principal`` cannot be ``node``, or "" if it matches or is anonymous and cannot be checked."""
     if principal is ANONYMOUS or (principal.kind == "node" and principal.name == node_name(node)):
         return ""

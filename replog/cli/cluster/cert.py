@@ -15,12 +15,12 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson, Endpoints, WholeNumber
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError, ReplogError
-from replog.joining import making
+from replog.joining import load_authority_class
 from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
 from replog.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,
-    Holder,
+    IssuedCertificate,
     authorities_until,
     authority_problem,
     holders,
@@ -56,7 +56,7 @@ def ca(
     _check_days(days)
     if bool(cluster) + replace + retire != 1:
         raise ConfigError("give exactly one of --cluster NAME (for a new CA), --replace and --retire.")
-    kind = making()
+    kind = load_authority_class()
     if cluster:
         authority = kind.found(directory, cluster, days=days)
         step = typed("replog", "cert", "node", directory, "n1", "n2", "n3")
@@ -188,7 +188,7 @@ def check(
     return ExitCode.USAGE if remarks or any(row.problem for row in rows) else ExitCode.OK
 
 
-def _load_holders(directory: Path) -> list[Holder]:
+def _load_holders(directory: Path) -> list[IssuedCertificate]:
     """Return the certificate holders in ``directory``. Raise ``ConfigError`` if there is none or one is unreadable."""
     try:
         found = holders(directory)
@@ -204,7 +204,7 @@ def _load_holders(directory: Path) -> list[Holder]:
 class _Row:
     """A row of the certificate table: a node or client, and the problem with its certificate, if any."""
 
-    holder: Holder
+    holder: IssuedCertificate
     problem: str = ""
 
     @property
@@ -280,7 +280,7 @@ def _issue(
     _check_days(days)
     if not wanted:
         raise ConfigError("give at least one name to issue a certificate for.")
-    authority = making()(directory)
+    authority = load_authority_class()(directory)
     made = [(kind, name, authority.issue(kind, name, days=days)) for kind, name in wanted]
     left = _days_until(authority.valid_until)
     with done():

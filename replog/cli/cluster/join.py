@@ -183,7 +183,7 @@ class _Joined:
 async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
     from replog.client import connect
     from replog.joining import join_directory
-    from replog.joining.membership_changes import carry_out, moving
+    from replog.joining.membership_changes import moving, submit_change
 
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog join") as client:
@@ -194,7 +194,7 @@ async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
             client, wanted.directory, wanted.address, timeout_s=deadline.left_s, is_witness=wanted.is_witness
         )
         joined = _Joined(*found)
-        there = await carry_out(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
+        there = await submit_change(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
         joined = attrs.evolve(joined, members=there.after)  # a rerun may have changed the address
         if not await _is_running(joined, deadline):
             _print_start_instructions(joined, wanted.directory)
@@ -273,7 +273,7 @@ def _intact_member(
     Raises:
         Refused: The directory belongs to another cluster, so its node would never be accepted.
     """
-    from replog.client.admin.status_poll import is_let_in
+    from replog.client.admin.status_poll import is_incarnation_accepted
     from replog.joining import check_cluster
     from replog.storage.datadir.inspection import inspect, is_sound
     from replog.storage.datadir.layout import read_identity
@@ -286,13 +286,13 @@ def _intact_member(
     heard = max((status.heard.get(joined.name, 0) for status in others), default=0)
     if max(log.last_slot or 0, log.chosen_through) < heard:
         return None
-    is_its_own = is_let_in(joined.name, identity.incarnation.hex(), others)
+    is_its_own = is_incarnation_accepted(joined.name, identity.incarnation.hex(), others)
     return joined if is_its_own and joined.name in (*members.learners, *members.voters) else None
 
 
 async def _promote(client: Client, joined: _Joined, wanted: _JoinRequest, deadline: Deadline) -> _Joined:
     """Wait until the new node has caught up, then promote it, replacing ``wanted.replaced`` if that is set."""
-    from replog.joining.membership_changes import carry_out, promoting, replacing, wait_until_retired
+    from replog.joining.membership_changes import promoting, replacing, submit_change, wait_until_retired
 
     name, replaced = joined.name, wanted.replaced
     with _undoable(joined):
@@ -300,7 +300,7 @@ async def _promote(client: Client, joined: _Joined, wanted: _JoinRequest, deadli
         if name in joined.members.voters and not replaced:
             return joined
         plan = replacing(replaced, name) if replaced else promoting(name)
-        change = await carry_out(client, plan, timeout_s=deadline.left_s)
+        change = await submit_change(client, plan, timeout_s=deadline.left_s)
     if change.planned.gone:
         await wait_until_retired(client, change, timeout_s=deadline.left_s)
     return attrs.evolve(joined, members=change.after, gone=change.wipeable)

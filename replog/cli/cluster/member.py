@@ -21,12 +21,12 @@ from replog.joining.membership_changes import (
     Change,
     Planner,
     adding,
-    carry_out,
     check_vacant,
     moving,
     promoting,
     removing,
     replacing,
+    submit_change,
     wait_until_retired,
 )
 from replog.paxos.ballot import node_name, parse_node
@@ -296,7 +296,7 @@ def _run(
                     await check_vacant(node, address, members, timeout_s=deadline.left_s)
             for newcomer in () if is_dry_run else awaited:
                 await wait_until_near(newcomer, endpoints, deadline.left_s)
-            changed = await carry_out(
+            changed = await submit_change(
                 client, plan, timeout_s=deadline.left_s, if_version=if_version, is_dry_run=is_dry_run
             )
             if changed.planned.gone and not is_dry_run:

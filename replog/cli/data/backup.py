@@ -199,9 +199,9 @@ def prune(
 
 def _list_backups(folder: Path) -> list[StoredBackup]:
     """Return the backups in a directory, newest first. Raise ``Refused`` if there are none."""
-    from replog.backup.retention import shelved
+    from replog.backup.retention import list_backups
 
-    found = shelved(folder)
+    found = list_backups(folder)
     if not found:
         raise Refused(f"{folder} has no backups named by `replog backup create`; give the path of a backup file.")
     return found

@@ -21,7 +21,7 @@ from replog.wire.status import format_moment
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from replog.backup.restore import Point, Restored
+    from replog.backup.restore import Restored, RestoreTarget
 
 
 def restore(
@@ -108,8 +108,8 @@ def _cluster(text: str) -> bytes:
     return cluster
 
 
-def _point(archive: Path | None, slot: int | None, time: str, state_machine: str) -> Point | None:
-    from replog.backup.restore import Point
+def _point(archive: Path | None, slot: int | None, time: str, state_machine: str) -> RestoreTarget | None:
+    from replog.backup.restore import RestoreTarget
     from replog.paxos.ballot import Slot
 
     if archive is None:
@@ -119,7 +119,7 @@ def _point(archive: Path | None, slot: int | None, time: str, state_machine: str
     make_machine = machine_maker(state_machine)
     if make_machine is None:
         raise ConfigError("replaying an archive needs the state machine; add --state-machine module:Class.")
-    return Point(
+    return RestoreTarget(
         archive=archive,
         make_machine=make_machine,
         slot=None if slot is None else Slot(slot),
@@ -161,7 +161,7 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
     print_text(f"cluster      {identity.cluster.hex()}, a new one: clients of the old one are refused")
 
 
-def _warn_if_archive_ends_early(restored: Restored, point: Point | None) -> None:
+def _warn_if_archive_ends_early(restored: Restored, point: RestoreTarget | None) -> None:
     """Warn if the archive ends before the requested point in time."""
     if point is not None and point.time_ms is not None and restored.archived_ms < point.time_ms:
         note(f"the archive ends at {format_moment(restored.archived_ms)}; later commands are not included.")

@@ -283,12 +283,12 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
     """Warn if the session settings differ from the cluster's. A normal rolling restart cannot change them."""
     from contextlib import suppress
 
-    from replog.apply.metadata import settings_beside
+    from replog.apply.metadata import read_settings_from_directory
     from replog.apply.submissions import SessionSettings
     from replog.storage.datadir.layout import STATE_FOLDER
 
     with suppress(OSError, StorageError):  # an unreadable state is reported when the node starts
-        in_force = settings_beside(config.data_dir / STATE_FOLDER, config.sessions)
+        in_force = read_settings_from_directory(config.data_dir / STATE_FOLDER, config.sessions)
         configured = SessionSettings.of(config.sessions)
         for name in ("sessions_max", "session_idle_max_s", "replies_kept_max"):
             if (before := getattr(in_force, name)) != (after := getattr(configured, name)):
@@ -300,13 +300,13 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_names(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    from replog.node.transport.bind_checks import why_alone
+    from replog.node.transport.bind_checks import unreachable_reason
     from replog.wire.addresses import split_address
 
     own = _own_address(config)
     if own and own not in unknown:
         others = [split_address(address)[0] for address in config.members.values() if address != own]
-        if alone := why_alone(split_address(own)[0], _numeric(own), others):
+        if alone := unreachable_reason(split_address(own)[0], _numeric(own), others):
             yield f"{alone}."
     for node, address in config.members.items():
         if address in unknown and address != own:
@@ -335,12 +335,12 @@ def _about_limits(config: ReplicaConfig) -> Iterator[str]:
     """Warn of resource limits (ulimit) of this process that would be too low for a node."""
     from contextlib import suppress
 
-    from replog.node.transport.connection_limits import lacks_here
+    from replog.node.transport.connection_limits import insufficient_limits
 
     stored_bytes = 0
     with suppress(OSError):  # _about_directory has reported it
         stored_bytes = sum(path.stat().st_size for path in config.data_dir.glob("*/data.mdb"))
-    for lack in lacks_here(config.transport.connections_max, len(config.members), stored_bytes):
+    for lack in insufficient_limits(config.transport.connections_max, len(config.members), stored_bytes):
         yield f"for a node started with this shell's limits: {lack}."
 
 

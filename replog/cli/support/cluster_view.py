@@ -12,7 +12,7 @@ import attrs
 
 from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
-from replog.client.admin.quorum_analysis import hearers
+from replog.client.admin.quorum_analysis import connected_peers_of
 from replog.wire.status import format_moment, format_span
 
 if TYPE_CHECKING:
@@ -48,7 +48,9 @@ class Column:
 def state_text(member: MemberReport, report: ClusterReport) -> str:
     """Return a member's STATE cell: ``ok``, or a description of its problem."""
     if not member.up:
-        state = "refused" if member.is_refusing else "not reached" if hearers(member, report.members) else "down"
+        state = (
+            "refused" if member.is_refusing else "not reached" if connected_peers_of(member, report.members) else "down"
+        )
         return f"{state}: {member.problem}" if member.problem else state
     if member.cluster_id != report.cluster_id:
         return "of another cluster"

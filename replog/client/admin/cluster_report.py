@@ -20,7 +20,7 @@ from replog.wire.status import RestoredFrom, format_span
 
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
-from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, hearers
+from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
 from .quorum_analysis import own_cluster as own_cluster
 
 
@@ -507,7 +507,7 @@ def _refusals(members: Sequence[MemberReport]) -> Iterator[str]:
 def _route_steps(members: Sequence[MemberReport]) -> Iterator[str]:
     """Yield advice about members that their peers can reach but this client cannot."""
     for member in members:
-        if not member.is_refusing and (others := hearers(member, members)):
+        if not member.is_refusing and (others := connected_peers_of(member, members)):
             yield (
                 f"{member.node} runs, since {' and '.join(others)} hear{'s' * (len(others) == 1)} it, and can't "
                 f"be reached from here ({member.problem}): check the network from this machine to {member.address}; "

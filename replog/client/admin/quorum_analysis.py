@@ -165,7 +165,7 @@ class QuorumAnalysis:
 
     def is_heard(self, member: MemberReport) -> bool:
         """Return whether ``member`` is unreachable from this client but still connected to a peer."""
-        return bool(hearers(member, self.members))
+        return bool(connected_peers_of(member, self.members))
 
     @property
     def is_hidden(self) -> bool:
@@ -214,7 +214,7 @@ class QuorumAnalysis:
         return f"{too_few}see `replog recover survey`"
 
 
-def hearers(member: MemberReport, members: Sequence[MemberReport]) -> list[str]:
+def connected_peers_of(member: MemberReport, members: Sequence[MemberReport]) -> list[str]:
     """Return the peers that are still connected to a member that this client cannot reach."""
     return [] if member.up else [other.node for other in members if other.up and other.links.get(member.node) == ""]
 

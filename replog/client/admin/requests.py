@@ -137,7 +137,7 @@ async def ask_cluster(
     return {address: status for address, status in statuses.items() if status.cluster_id in found}
 
 
-async def ask_terms(address: str, *, tls: TlsChoice = None) -> dict[str, str]:
+async def ask_compatibility(address: str, *, tls: TlsChoice = None) -> dict[str, str]:
     """Return the compatibility parameters from a node's handshake. Raises ``Unavailable``."""
     answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, tls=tls)
     _reply(answer)
@@ -145,7 +145,7 @@ async def ask_terms(address: str, *, tls: TlsChoice = None) -> dict[str, str]:
     return dict(answer.welcome.terms)
 
 
-async def note_safe(
+async def report_backup_progress(
     addresses: Iterable[str],
     cluster_id: str,
     *,

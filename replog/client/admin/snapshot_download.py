@@ -15,7 +15,7 @@ from replog.net.dial import dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import NOT_ALLOWED, FetchState, RequestRefused, StatePiece
-from replog.wire.codec import VISITOR_NAME, FrameError, Kind, decode_payload, encode_frame
+from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, decode_payload, encode_frame
 from replog.wire.link_progress import HANGS
 
 _ASK_AGAIN_S = 1.0
@@ -61,7 +61,7 @@ class StateReader:
         self._began_s = self._received_at_s = anyio.current_time()
         while True:
             try:
-                link, _welcome = await dial(self._address, b"", VISITOR_NAME, credentials=self._credentials)
+                link, _welcome = await dial(self._address, b"", ONE_SHOT_CLIENT_NAME, credentials=self._credentials)
                 try:
                     self._request_next(link)
                     while True:

@@ -15,7 +15,7 @@ from typing import Any, Final
 import anyio
 import attrs
 
-from replog.net.dial import told_address
+from replog.net.dial import split_advertised_address
 from replog.net.resolver import NAMES
 from replog.net.rpc import Answer, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
@@ -26,7 +26,7 @@ from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
 from .cluster_report import UNNAMED, ClusterReport, MemberReport, MembersReport, SavedReport, judge, lag_of, own_cluster
-from .quorum_analysis import hearers
+from .quorum_analysis import connected_peers_of
 
 SECOND_LOOK_AFTER_S = 0.3
 """The delay before the second poll. A healthy follower learns of committed slots in less time."""
@@ -49,7 +49,7 @@ async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice |
 
 def _needs_second_poll(member: MemberReport, members: Sequence[MemberReport]) -> bool:
     """Return whether a member's state is inconclusive: it lags but may be advancing, or it may have only just hung."""
-    return bool(hearers(member, members) or (member.up and member.belongs and lag_of(member, members)))
+    return bool(connected_peers_of(member, members) or (member.up and member.belongs and lag_of(member, members)))
 
 
 @attrs.frozen
@@ -260,7 +260,9 @@ class _ClusterFacts:
         """Return whether a node of this cluster answers from a different data directory than its peers recorded."""
         status = view.status if view in self.own else None
         others = [other.status for other in self.own if other.status]
-        return status is not None and (status.is_reformatted or not is_let_in(status.node, status.incarnation, others))
+        return status is not None and (
+            status.is_reformatted or not is_incarnation_accepted(status.node, status.incarnation, others)
+        )
 
     def disowned_by(self, status: NodeStatus) -> tuple[str, ...]:
         """Return the nodes of this cluster that ``status`` knows by another incarnation."""
@@ -372,12 +374,12 @@ def _without_duplicates(rows: dict[tuple[str, str], MemberReport], known: _Clust
 def _resolved(address: str) -> set[tuple[str, int]]:
     """Return the cached DNS results for an address as (IP, port) pairs, without a new lookup."""
     with suppress(OSError):
-        host, port = told_address(address)
+        host, port = split_advertised_address(address)
         return {(found.ip, port) for found in NAMES.known_of(host)}
     return set()
 
 
-def is_let_in(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
+def is_incarnation_accepted(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
     """Return whether a peer accepts this incarnation for node ``name``, or no peer has met the node (P9).
 
     Nodes with an empty log are ignored if another node has data. Reformatted nodes accept each other, and they may have

@@ -51,7 +51,7 @@ class Pending:
         """Every command below this sequence number has been answered or can no longer run."""
         return min(self.first, self.unresolved_from or self.first)
 
-    def forsake(self, call: Call) -> None:
+    def abandon_call(self, call: Call) -> None:
         """Record that the caller of ``call`` gave up before all replies arrived."""
         if call.is_sent and call.left:
             self.abandoned_through = max(self.abandoned_through, call.first_sequence + len(call.payloads) - 1)

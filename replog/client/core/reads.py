@@ -63,7 +63,7 @@ class Answer(NamedTuple):
 QueryResult = Answer
 
 
-class Asked(Parked):
+class PendingRequest(Parked):
     """Base class of a read or request that a caller waits for until a deadline."""
 
     __slots__ = ("deadline_s", "error")
@@ -85,7 +85,7 @@ class Asked(Parked):
         return super().leave(raise_cancel)
 
 
-class Read(Asked):
+class Read(PendingRequest):
     """One query of the state machine, with its result."""
 
     __slots__ = ("answer", "behind", "is_stale", "request")
@@ -103,7 +103,7 @@ Asking = StatusRequest | TransferRequest | ChangeMembersRequest
 Answering = Status | TransferAnswer | ChangeMembersAnswer
 
 
-class Question(Asked):
+class AdminRequest(PendingRequest):
     """A status, leadership transfer or membership request, with its reply.
 
     ``after`` is the previous attempt of the same request, if that was temporarily refused.
@@ -111,7 +111,7 @@ class Question(Asked):
 
     __slots__ = ("answer", "is_doubtful", "is_sent", "message")
 
-    def __init__(self, message: Asking, deadline_s: float, after: Question | None = None) -> None:
+    def __init__(self, message: Asking, deadline_s: float, after: AdminRequest | None = None) -> None:
         super().__init__(deadline_s)
         self.message = message
         self.is_sent = False
@@ -150,14 +150,16 @@ class Reads:
         random: Source of the backoff jitter.
     """
 
-    def __init__(self, wake: Callable[[Asked], None], options: ClientOptions, random: random_module.Random) -> None:
+    def __init__(
+        self, wake: Callable[[PendingRequest], None], options: ClientOptions, random: random_module.Random
+    ) -> None:
         self._wake = wake
         self._stale: deque[Read] = deque()
         self._linearizable: deque[Read] = deque()
         self._sent: dict[int, Read] = {}
         self._sent_bytes = 0
         self._sent_bytes_max = options.in_flight_bytes_max
-        self._questions: dict[int, Question] = {}
+        self._questions: dict[int, AdminRequest] = {}
         self._retry = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         self._retry_stale = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         """Stale reads have their own backoff, because they do not need a leader."""
@@ -198,15 +200,15 @@ class Reads:
         """Requeue a read at the front, because newer reads may be held back."""
         (self._stale if read.is_stale else self._linearizable).appendleft(read)
 
-    def forsake(self) -> None:
+    def abandon_call(self) -> None:
         """Make the next ``end_overdue`` scan all reads, so that it drops one whose caller was cancelled."""
         self._next_deadline_s = -math.inf
 
-    def ask(self, question: Question) -> None:
+    def ask(self, question: AdminRequest) -> None:
         self._next_deadline_s = min(self._next_deadline_s, question.deadline_s)
         self._questions[question.message.request] = question
 
-    def forget(self, question: Question) -> None:
+    def forget(self, question: AdminRequest) -> None:
         self._questions.pop(question.message.request, None)
 
     def is_held(self, answered_below: CommandPosition) -> bool:
@@ -346,7 +348,9 @@ class Reads:
         """Fail all outstanding reads and requests; ``why`` goes into the error message."""
         self._end(lambda _: True, f"no answer, because {why}.", kind)
 
-    def _end(self, is_over: Callable[[Asked], bool], reason: str, kind: type[ReplogError] = Unavailable) -> None:
+    def _end(
+        self, is_over: Callable[[PendingRequest], bool], reason: str, kind: type[ReplogError] = Unavailable
+    ) -> None:
         for asked in self._asked():
             if is_over(asked):
                 asked.error = asked.ended(reason, kind)
@@ -357,7 +361,7 @@ class Reads:
         self._stale = deque(read for read in self._stale if read.error is None)
         self._linearizable = deque(read for read in self._linearizable if read.error is None)
 
-    def _asked(self) -> list[Asked]:
+    def _asked(self) -> list[PendingRequest]:
         return [*self._sent.values(), *self._stale, *self._linearizable, *self._questions.values()]
 
 

@@ -135,10 +135,10 @@ class ClientSession:
         if call.deadline_s < self._next_deadline_s:
             self._next_deadline_s = call.deadline_s
 
-    def forsake(self, call: Call) -> None:
+    def abandon_call(self, call: Call) -> None:
         """Record that the caller of ``call`` was cancelled. Commands that were sent are still resent until answered."""
         call.abandon()
-        self._pending.forsake(call)
+        self._pending.abandon_call(call)
         self._backlog.forget(call)
 
     @property
@@ -417,7 +417,7 @@ class ClientSession:
         self._is_rolling_over = True
         for call in reversed(calls):
             if call.first_sequence < refused[0] or call.left < len(call.payloads):
-                self._pending.forsake(call)
+                self._pending.abandon_call(call)
                 self._end(call, OutcomeUnknown(f"only some of these commands were accepted: {message.reason}"))
             elif final is not None and (final is not CommandTooLarge or call is calls[0]):
                 self._end(call, final(message.reason))
@@ -459,7 +459,7 @@ class ClientSession:
 
     def _give_up(self, calls: Iterable[Call], why: str) -> None:
         for call in calls:
-            self._pending.forsake(call)
+            self._pending.abandon_call(call)
             self._end(call, _gave_up(call, self._last_refusal, why, is_replaced=self._is_replaced))
         self._backlog.drop_unwanted()
 

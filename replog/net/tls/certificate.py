@@ -95,7 +95,7 @@ def read_certificate(der: bytes) -> Certificate:
     )
 
 
-def authority_end(der: bytes, name: bytes) -> datetime | None:
+def ca_expiry(der: bytes, name: bytes) -> datetime | None:
     """Return the expiry time of a CA certificate, or None if its subject is not ``name`` or it cannot be parsed."""
     try:
         fields = _fields(der)

@@ -120,7 +120,7 @@ class TlsChannel:
         self.is_over = False
         """Whether the other end has sent a TLS close_notify alert."""
 
-    def shake_hands(self) -> bool:
+    def advance_handshake(self) -> bool:
         """Advance the handshake with the input received so far, and return whether it is complete.
 
         Raises:
@@ -159,7 +159,7 @@ class TlsChannel:
             raise TlsError(in_words(error)) from error
         return total
 
-    def say_farewell(self) -> None:
+    def send_close_notify(self) -> None:
         """Queue a TLS close_notify alert, so that the other end knows that the stream was not truncated."""
         with suppress(ssl.SSLError):  # unwrap expects a reply, which is never read
             self._tls.unwrap()
@@ -193,14 +193,14 @@ class TlsSocket:
         self.bytes_sent = 0
         self.bytes_received = 0
 
-    def shake_hands(self) -> bool:
+    def advance_handshake(self) -> bool:
         """Advance the handshake and return whether it is complete. If not, call again when the socket is readable.
 
         Raises:
             TlsError: The handshake failed. Any resulting alert has been sent to the other end.
         """
         try:
-            while not self._channel.shake_hands():
+            while not self._channel.advance_handshake():
                 self._flush()
                 if not self._receive_of_handshake():
                     return False
@@ -293,10 +293,10 @@ class TlsSocket:
             raise BlockingIOError
         return total
 
-    def say_farewell(self) -> None:
+    def send_close_notify(self) -> None:
         """Send a TLS close_notify alert before closing, if the socket accepts it without blocking."""
         with suppress(OSError, ValueError):
-            self._channel.say_farewell()
+            self._channel.send_close_notify()
             self._flush()
 
 

@@ -19,7 +19,7 @@ import attrs
 from replog.errors import ConfigError
 from replog.wire.principal import Principal
 
-from .certificate import Certificate, authority_end, read_certificate
+from .certificate import Certificate, ca_expiry, read_certificate
 from .channel import TlsError
 from .handshake_scheduler import HandshakeScheduler
 
@@ -49,7 +49,7 @@ def _mode(_options: object, _attribute: object, value: str) -> None:
         raise ValueError(f"mode must be one of {', '.join(MODES)}, not {value!r:.100}")
 
 
-def whole_path(path: str | Path) -> Path:
+def absolute_path(path: str | Path) -> Path:
     """Return ``path`` as an absolute path, so that it stays valid if the working directory changes."""
     try:
         return Path(path).absolute()
@@ -60,7 +60,7 @@ def whole_path(path: str | Path) -> Path:
 def _as_text(path: str | Path) -> str:
     """Convert a path to an absolute string, because the file is read again when it is renewed."""
     if isinstance(path, Path) or (path and isinstance(path, str)):
-        return str(whole_path(path))
+        return str(absolute_path(path))
     return path
 
 
@@ -113,7 +113,7 @@ class _Files:
     @property
     def valid_until(self) -> datetime:
         """The expiry time of the certificate or its issuing CA, whichever is earlier. Intermediates are ignored."""
-        ends = [authority_end(der, self.own.issuer) for der in self.serving.get_ca_certs(binary_form=True)]
+        ends = [ca_expiry(der, self.own.issuer) for der in self.serving.get_ca_certs(binary_form=True)]
         return min(self.own.valid_until, max(filter(None, ends), default=self.own.valid_until))
 
 

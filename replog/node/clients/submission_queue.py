@@ -71,7 +71,7 @@ class SubmissionQueue:
         replica = self._replica
         if not replica.is_leading:
             return True
-        applied_through = replica.standing.applied_through
+        applied_through = replica.local_state.applied_through
         return not replica.submissions_waiting and applied_through + _UNAPPLIED_SLOTS_MAX >= replica.chosen_through
 
     def go_on(self, now_s: float) -> None:

@@ -60,7 +60,12 @@ class ApplyDelay:
         """Return whether chosen slots may keep waiting. If not, start the next delay interval."""
         replica = self._replica
         is_early = now_s < self._until_s and waiting_bytes < GATHERED_BYTES_MAX
-        if is_early and not self._clients and replica.standing.is_voting and replica.leader not in (None, replica.node):
+        if (
+            is_early
+            and not self._clients
+            and replica.local_state.is_voting
+            and replica.leader not in (None, replica.node)
+        ):
             self.through = replica.chosen_through
             return True
         self._until_s = now_s + self._gather_s
@@ -107,7 +112,7 @@ class ApplyQueue:
     ) -> None:
         self._make_applier = make_applier
         self._replica = replica
-        self._standing = replica.standing
+        self._standing = replica.local_state
         self._options = options
         self._are_reads_ready = clients.reads.are_ready
         self._delay = ApplyDelay(replica, clients.links, options.gather_s)

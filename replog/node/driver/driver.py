@@ -192,8 +192,6 @@ class Driver:
             replica, self.peer_handler, self.clients, ports.clients, self.jobs, options, status, log, quota
         )
         self.times: SlotTimes = SlotTimes(replica, self.position, self.clients, self.dispatcher.is_awaited, stopwatch)
-        self.following, self.serving = self.peer_handler, self.dispatcher  # aliases for embedding and the simulator
-        self.sending, self.applying = self.peer_sender, self.apply_queue  # aliases for embedding and the simulator
         self._log_port = ports.log
         self._state = ports.state
         self._peers = ports.peers
@@ -362,7 +360,7 @@ class Driver:
 
     def _feed_subscribers(self) -> None:
         """Send applied slots to log readers, except while the log's compaction point lags an installed snapshot."""
-        is_whole = self.applier.applied_through <= self.replica.standing.chosen_through
+        is_whole = self.applier.applied_through <= self.replica.local_state.chosen_through
         self.is_due = (is_whole and self.clients.subscriptions.feed(self.read_log, self._is_over)) or self.is_due
 
     def read_log(self, first: Slot, last: Slot, slots_max: int, bytes_max: int = APPLY_BYTES) -> list[AcceptedSlot]:
@@ -443,7 +441,7 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
     replica = driver.replica
     return {
         PeerMessages: driver.peer_handler.on_messages,
-        PeerArriving: lambda event: replica.hearing.on_arriving(event.peer),
+        PeerArriving: lambda event: replica.failure_detector.on_arriving(event.peer),
         PeerOpened: lambda event: driver.peer_handler.on_opened(event, driver.now_s),
         Remembered: lambda event: driver.peer_handler.on_remembered(event, driver.now_s),
         RefusedByPeer: lambda event: driver.identity_check.on_refused(event, driver.now_s),

@@ -69,7 +69,7 @@ class IdentityCheck:
         self._log = log
         self._genesis = genesis
         self._started_s = now_s
-        standing = replica.standing
+        standing = replica.local_state
         is_founder = standing.membership.version == 1 and standing.membership.is_voter(replica.node)
         self._started_empty = is_founder and replica.promise == BALLOT_ZERO and bool(standing.incarnation)
         self.inquiries: dict[NodeId, Inquiry] = {}
@@ -82,11 +82,11 @@ class IdentityCheck:
     @property
     def is_reformatted(self) -> bool:
         """Whether this node abstains because a peer has confirmed that it was reformatted."""
-        return self._replica.standing.abstain_reason.startswith(REFORMATTED)
+        return self._replica.local_state.abstain_reason.startswith(REFORMATTED)
 
     def on_refused(self, event: RefusedByPeer, now_s: float) -> None:
         """Begin an inquiry if the refusal may mean that this node was reformatted."""
-        if self._replica.standing.abstain_reason or event.peer in self.inquiries:
+        if self._replica.local_state.abstain_reason or event.peer in self.inquiries:
             return
         if not (event.is_about_incarnation or self._started_empty):
             return
@@ -133,7 +133,7 @@ class IdentityCheck:
     def _evidence(self, event: IdentityAnswered) -> str:
         """Return what in the answer contradicts this node's identity, or an empty string."""
         responder, own = node_name(event.responder), node_name(self._replica.node)
-        if event.incarnation and event.incarnation != self._replica.standing.incarnation:
+        if event.incarnation and event.incarnation != self._replica.local_state.incarnation:
             return f"{responder} knows {own} by another incarnation ({event.incarnation.hex()[:8]})"
         if event.is_removed and self._started_empty and self._replica.promise == BALLOT_ZERO:
             return f"{responder} says that {own} was removed from the cluster"

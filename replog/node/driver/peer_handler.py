@@ -64,7 +64,6 @@ class PeerHandler:
         self._peers = peers
         self._peer_sender = peer_sender
         self.address_book = AddressBook(replica.node, seeds, replica.membership)
-        self.reach = self.address_book  # alias for embedding and the simulator
         self._watermark_at_start = replica.memory
         """This node's watermark at startup."""
         self._greeted: set[NodeId] = set()
@@ -95,7 +94,7 @@ class PeerHandler:
     @property
     def problem(self) -> str:
         """The reason why this node is not fully operational; empty if it is."""
-        if awaited := self._replica.standing.awaited_peers:
+        if awaited := self._replica.local_state.awaited_peers:
             return f"it started with an empty log and does not vote before it has tried {_names(awaited)}"
         if not self.suspected_rollbacks:
             return self._replica.problem
@@ -121,7 +120,7 @@ class PeerHandler:
             self._check(doubt.had, event.peer, event.memory)
             if now_s - event.uptime_s <= doubt.at_s:
                 del self.suspected_rollbacks[event.peer]
-                self._replica.on_doubted(is_doubted=bool(self.suspected_rollbacks))
+                self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
 
     def _check(self, had: Watermark, peer: NodeId, remembered: Watermark) -> None:
         if lack := had.lack_of(remembered):
@@ -149,7 +148,7 @@ class PeerHandler:
             self._check(had, event.peer, event.remembered)
         elif had.lack_of(event.remembered):
             self.suspected_rollbacks[event.peer] = SuspectedRollback(had, now_s)
-        self._replica.on_doubted(is_doubted=bool(self.suspected_rollbacks))
+        self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
         self._peer_sender.connected.add(event.peer)
         self._replica.on_link_opened(event.peer)
 

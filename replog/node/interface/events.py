@@ -14,7 +14,7 @@ import msgspec
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Member
 from replog.paxos.messages import AcceptedSlot, Message
-from replog.paxos.watermark import NO_MEMORY, Watermark
+from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import ClientMessage
 
 from .authorization import ALL_ROLES, Role
@@ -30,7 +30,7 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     """
 
     peer: NodeId
-    remembered: Watermark = NO_MEMORY
+    remembered: Watermark = EMPTY_WATERMARK
     is_proved: bool = False
 
 

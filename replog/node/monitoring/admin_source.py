@@ -16,7 +16,7 @@ from replog.wire.status import encode_status
 
 from .health import Check, live_checks, ready_checks
 from .metrics import families
-from .node_view import Observed
+from .node_view import NodeView
 from .prometheus import exposition
 from .status import heard
 
@@ -24,7 +24,7 @@ AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
 """Queries the nodes at the given addresses, and returns a JSON-serializable result."""
 
 
-def told(node: Observed, part: str) -> bytes:
+def told(node: NodeView, part: str) -> bytes:
     """Return the JSON reply to a ``StatusRequest`` for ``part``."""
     match part:
         case "history":
@@ -37,7 +37,7 @@ def told(node: Observed, part: str) -> bytes:
     return encode_status(node.status())
 
 
-def _debug(node: Observed) -> dict[str, Any]:
+def _debug(node: NodeView) -> dict[str, Any]:
     """Return the node's diagnostics for a debug bundle, without any application data."""
     return {
         "status": json.loads(encode_status(node.status())),
@@ -49,7 +49,7 @@ def _debug(node: Observed) -> dict[str, Any]:
     }
 
 
-def metrics(node: Observed) -> str:
+def metrics(node: NodeView) -> str:
     """Return the node's metrics in the Prometheus text format."""
     return exposition(families(node))
 
@@ -65,7 +65,7 @@ class AdminSource:
         ask_all, ask_history: Query all members for ``/status.json`` and ``/history.json``.
     """
 
-    def __init__(self, node: Observed, ask_all: AskAll, ask_history: AskAll) -> None:
+    def __init__(self, node: NodeView, ask_all: AskAll, ask_history: AskAll) -> None:
         self._node = node
         self._ask_all = ask_all
         self._ask_history = ask_history

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 import trio
 
-from .node_view import Observed
+from .node_view import NodeView
 
 STALLS_MAX: Final = 10
 """A log write that has been in flight for this many times ``disk_stall_s`` is considered hung."""
@@ -27,14 +27,14 @@ class Check:
     problem: str = ""
 
 
-def live_checks(node: Observed) -> Iterator[Check]:
+def live_checks(node: NodeView) -> Iterator[Check]:
     """Yield the liveness checks. A failure means that the process should be restarted."""
     age_s = 0.0 if node.log_port.is_full else node.replica.oldest_write_age_s(trio.current_time())
     hangs = age_s > STALLS_MAX * node.config.paxos.disk_stall_s
     yield Check("disk", f"a write to the log has taken {age_s:.0f} s and does not end" if hangs else "")
 
 
-def ready_checks(node: Observed, *, is_strict: bool = False) -> Iterator[Check]:
+def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     """Yield the readiness checks. A failure means that clients should use another node.
 
     With ``is_strict``, the leader must also have reached a quorum in the last heartbeat round, and this node's

@@ -24,7 +24,7 @@ from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.resources import losses
 from replog.storage.log.writer import WriterStatistics
 
-from .node_view import Observed
+from .node_view import NodeView
 from .prometheus import Family, Kind, One
 from .sampler import Sampler
 from .status import RELEASE, answer_times, slots_behind
@@ -38,7 +38,7 @@ _Value = TypeVar("_Value", bound=float)
 class Look:
     """The inputs of one scrape. Values that several metrics use are read only once."""
 
-    def __init__(self, node: Observed) -> None:
+    def __init__(self, node: NodeView) -> None:
         self.node: NodeId = node.node
         self.driver: Driver = node.driver
         self.replica: Replica = node.replica
@@ -95,7 +95,7 @@ class Metric:
         )
 
 
-def families(node: Observed) -> Iterator[Family]:
+def families(node: NodeView) -> Iterator[Family]:
     """Return all of a node's metrics with their current values."""
     look = Look(node)
     return (metric.family(look) for metric in METRICS)

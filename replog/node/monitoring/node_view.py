@@ -21,7 +21,7 @@ from .sampler import Sampler
 from .slow_turns import LongTurns
 
 
-class Observed(Protocol):
+class NodeView(Protocol):
     """The attributes of ``server.Node`` that monitoring reads. Monitoring must not modify them."""
 
     node: NodeId

@@ -18,7 +18,7 @@ from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from replog.wire.status import NodeStatus, RestoredFrom, format_span
 
-from .node_view import Observed
+from .node_view import NodeView
 
 _ROLE_NAMES = {
     Role.FOLLOWING: "follower",
@@ -48,7 +48,7 @@ RELEASE = _installed_version()
 """The replog version. It is read at import so that a turn never depends on files that an upgrade may replace."""
 
 
-def report(node: Observed) -> NodeStatus:
+def report(node: NodeView) -> NodeStatus:
     """Return the node's current status."""
     driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
     leader, leader_address = driver.position.leader_address()
@@ -74,7 +74,7 @@ def report(node: Observed) -> NodeStatus:
         is_voting=replica.is_voting,
         is_doubted=bool(driver.peer_handler.suspected_rollbacks),
         is_reformatted=driver.identity_check.is_reformatted,
-        awaited_peers=[node_name(peer) for peer in replica.standing.awaited_peers],
+        awaited_peers=[node_name(peer) for peer in replica.local_state.awaited_peers],
         is_storage_full=replica.is_storage_full,
         is_quota_full=replica.is_storage_full and _is_log_at_quota(node),
         is_address_space_full=driver.jobs.is_full and driver.jobs.is_address_space_full,
@@ -113,7 +113,7 @@ def report(node: Observed) -> NodeStatus:
 
 
 def _role(driver: Driver, *, is_voter: bool) -> str:
-    if driver.applier.is_bare or driver.replica.standing.is_witness:
+    if driver.applier.is_bare or driver.replica.local_state.is_witness:
         return "witness"
     return _ROLE_NAMES[driver.replica.role] if is_voter else "learner"
 
@@ -178,7 +178,7 @@ def answer_times(replica: Replica) -> dict[NodeId, float]:
     return {peer.node: peer.answered_in_s for peer in heard if peer.reply is not None}
 
 
-def _is_log_at_quota(node: Observed) -> bool:
+def _is_log_at_quota(node: NodeView) -> bool:
     """Return whether the log is full because of ``[log] bytes_max`` and not because of the disk."""
     quota = node.config.log.bytes_max
     if quota is None or not node.log_port.is_full:
@@ -186,7 +186,7 @@ def _is_log_at_quota(node: Observed) -> bool:
     return quota - node.log_store.file_bytes < node.sampler.disk_free_bytes
 
 
-def _links(node: Observed) -> dict[str, str]:
+def _links(node: NodeView) -> dict[str, str]:
     replica, transport = node.replica, node.transport
     heard = replica.peers_heard
     return {
@@ -196,7 +196,7 @@ def _links(node: Observed) -> dict[str, str]:
     }
 
 
-def _lacks(node: Observed) -> list[str]:
+def _lacks(node: NodeView) -> list[str]:
     """Return a description of each resource limit that is too low."""
     stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
     limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
@@ -220,7 +220,7 @@ def _problems(driver: Driver) -> Iterator[str]:
         yield f"log time is {format_span(replica.log_time_ahead_ms)} ahead"
 
 
-def _counters(node: Observed) -> dict[str, int]:
+def _counters(node: NodeView) -> dict[str, int]:
     """Return the node's counters since it started."""
     driver = node.driver
     counted, commits, replica = driver.apply_queue.counts(), node.log_port.statistics(), driver.replica.statistics()

@@ -88,7 +88,7 @@ class WatchedValue:
     value: int | None = None
 
 
-def fenced(tape: Tape, dependencies: DriverDependencies) -> DriverDependencies:
+def intercepted(tape: Tape, dependencies: DriverDependencies) -> DriverDependencies:
     """Return the dependencies wrapped in interceptors that call ``tape``."""
     ports = dependencies["ports"]
     return DriverDependencies(

@@ -37,7 +37,7 @@ from replog.node.monitoring.status import RELEASE
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger
-from replog.storage.files.atomic import open_anew, replaceable
+from replog.storage.files.atomic import create_private_file, replaceable
 
 from .describe import stands_line
 from .format import (
@@ -53,7 +53,7 @@ from .format import (
     Turn,
     encode_frame,
 )
-from .interceptors import DriverDependencies, WatchedValue, fenced
+from .interceptors import DriverDependencies, WatchedValue, intercepted
 from .redaction import Contents
 
 log = Logger(__name__)
@@ -107,7 +107,7 @@ class Recorder:
         """Return the dependencies wrapped in interceptors that report to this recorder."""
         self.node = node
         self._files.log = SteadyLog(log.bind(node=node_name(node)))
-        return fenced(self, dependencies)
+        return intercepted(self, dependencies)
 
     def begin(self, driver: Driver, *, recovered: Recovered, seed: int, now_s: float, time_ms: int) -> None:
         """Write the first frame. From now on, the driver's events and turns must go through this recorder.
@@ -297,7 +297,7 @@ class _Files:
 
     def _open(self, suffix: str, room_bytes: int) -> None:
         self.close()
-        self._descriptor = open_anew(self._named(suffix))
+        self._descriptor = create_private_file(self._named(suffix))
         self._room_bytes = room_bytes - len(MAGIC)
         self._head = MAGIC
 

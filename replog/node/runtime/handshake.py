@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from replog.apply.compatibility import difference, machine_terms
+from replog.apply.compatibility import compatibility_parameters, difference
 from replog.apply.submissions import ENVELOPE_BYTES
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
@@ -43,7 +43,7 @@ class Handshake:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._terms = machine_terms(config.sessions)
+        self._terms = compatibility_parameters(config.sessions)
         self.memory = memory
         self._driver = driver
         self._links = links

@@ -13,7 +13,7 @@ import trio
 from replog.net.rpc import Answer, ask
 from replog.node.driver.identity_check import RETRY_INTERVAL_S, UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
-from replog.node.transport.authentication import Trust
+from replog.node.transport.authentication import TlsPolicy
 from replog.paxos.ballot import NodeId, node_name
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import Status, StatusRequest
@@ -33,7 +33,7 @@ class IdentityRequests:
     """
 
     def __init__(
-        self, identity: Identity, check: IdentityCheck, trust: Trust, deliver: Callable[[Event], None]
+        self, identity: Identity, check: IdentityCheck, trust: TlsPolicy, deliver: Callable[[Event], None]
     ) -> None:
         self._identity = identity
         self._check = check

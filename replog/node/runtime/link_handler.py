@@ -56,13 +56,13 @@ class LinkHandler:
         idle_timeout_s: float,
         log: EventLog,
         put: Callable[[Event], None],
-        put_at_once: Callable[[Event], None],
+        put_and_run_turn: Callable[[Event], None],
     ) -> None:
         self._identity = identity
         self._idle_timeout_s = idle_timeout_s
         self._log = log
         self._put = put
-        self._put_at_once = put_at_once
+        self._put_at_once = put_and_run_turn
         self.handshake: Handshake
         self._driver: Driver
         self._transport: Transport
@@ -168,7 +168,7 @@ class LinkHandler:
             if not dispatcher.held_up_s(client, now_s):
                 event.set()
 
-    async def wait_for_room(self, link: Link) -> None:
+    async def wait_for_capacity(self, link: Link) -> None:
         """Wait until the node can accept more from a client. Send keepalives so that the node does not appear hung."""
         dispatcher = self._driver.dispatcher
         if not dispatcher.held_up_s(link.number, self._driver.now_s):

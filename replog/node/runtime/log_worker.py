@@ -46,7 +46,7 @@ class LogPort:
         log: EventLog,
         *,
         put: Callable[[Event], None],
-        put_at_once: Callable[[Event], None],
+        put_and_run_turn: Callable[[Event], None],
         fail: Callable[[BaseException], None],
         is_state_full: Callable[[], bool],
     ) -> None:
@@ -54,7 +54,7 @@ class LogPort:
         self._log = log
         self._options = options = config.node
         self._put = put
-        self._put_at_once = put_at_once
+        self._put_at_once = put_and_run_turn
         self._fail = fail
         self._is_state_full = is_state_full
         self._token: trio.lowlevel.TrioToken | None = None
@@ -120,7 +120,7 @@ class LogPort:
         """
         if self._is_forked_off:
             return False
-        if may_wait and self._writer.write_here(write, is_fast_below_s=self._options.wait_for_commit_s_max):
+        if may_wait and self._writer.write_inline(write, is_fast_below_s=self._options.wait_for_commit_s_max):
             return True
         self._writer.submit(ticket, write)
         return False

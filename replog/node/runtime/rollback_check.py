@@ -101,5 +101,5 @@ class RollbackCheck:
             return None
         if status.node != node_name(peer):
             return None
-        memory = Watermark(Slot(status.heard.get(own, BEFORE_LOG)), promise, replica.standing.incarnation)
+        memory = Watermark(Slot(status.heard.get(own, BEFORE_LOG)), promise, replica.local_state.incarnation)
         return Remembered(peer, memory, status.uptime_s)

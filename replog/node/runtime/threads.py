@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import trio
 
 from replog.process.fork import own
-from replog.process.resources import lack_of
+from replog.process.resources import exhaustion_errno
 
 _T = TypeVar("_T")
 _NO_THREAD_PAUSE_S = 0.1
@@ -28,7 +28,7 @@ async def in_thread(work: Callable[..., _T], *arguments: Any, limiter: trio.Capa
             try:
                 trio.lowlevel.start_thread_soon(lambda: work(*arguments), waiting.deliver, name="replog-work")
             except RuntimeError as error:
-                if not lack_of(error):
+                if not exhaustion_errno(error):
                     raise
             else:
                 result: _T = await waiting.result()

@@ -143,7 +143,7 @@ class StateJobs:
         if not self.has_state:
             return
         if not isinstance(request, SendChunk) or not (
-            request.is_witness or request.target in replica.standing.witnesses
+            request.is_witness or request.target in replica.local_state.witnesses
         ):
             self._requests.add(request)
         elif (

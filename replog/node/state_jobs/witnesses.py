@@ -16,7 +16,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.values import encode_value
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, StateStore
-from replog.storage.state.read_only import records_beside
+from replog.storage.state.read_only import open_records_read_only
 
 REASON: Final = "this node is a witness: it keeps the log and no state"
 
@@ -28,7 +28,7 @@ def is_misplaced(state: Path, log: LogStore) -> bool:
     state and fetches a snapshot.
     """
     try:
-        with records_beside(state) as records:
+        with open_records_read_only(state) as records:
             if records.get_record(BARE_KEY) is None:
                 return False
             members = newest(log.recover().membership, read_membership(records))

@@ -14,7 +14,7 @@ from replog.net.tls.channel import HungUp, TlsError
 from replog.net.tls.credentials import TLS_OFF, Credentials, TlsOptions
 from replog.paxos.ballot import NodeId
 from replog.wire.codec import TLS_HANDSHAKE, Hello, Kind, Welcome, encode_frame
-from replog.wire.principal import impostor
+from replog.wire.principal import identity_mismatch
 
 TLS_ONLY: Final = (
     "this node speaks TLS only: show it a certificate, as connect(tls=...) or by the variable REPLOG_TLS; `replog cert "
@@ -22,7 +22,7 @@ TLS_ONLY: Final = (
 )
 
 
-class Trust:
+class TlsPolicy:
     """One node's TLS credentials and authentication policy.
 
     Raises:
@@ -77,12 +77,12 @@ class Trust:
             if isinstance(error.__cause__, HungUp) and not credentials.is_required:
                 self._plain_next.add(address)
             raise
-        if why := impostor(link.principal, peer):
+        if why := identity_mismatch(link.principal, peer):
             raise Untrusted(why)
 
     def refusal_of(self, link: Link, hello: Hello) -> str:
         """Return why the certificate does not match the node id in ``hello``, or an empty string. Clients pass."""
-        return impostor(link.principal, NodeId(hello.node)) if hello.node else ""
+        return identity_mismatch(link.principal, NodeId(hello.node)) if hello.node else ""
 
 
 async def _refuse(link: Link, refusal: str) -> None:

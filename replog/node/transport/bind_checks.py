@@ -29,7 +29,7 @@ def open_hosts(hosts: Iterable[str]) -> list[str]:
     return [host for host in hosts if not ip_address(host.partition("%")[0]).is_loopback]
 
 
-def why_alone(own: str, hosts: Sequence[str], others: Iterable[str]) -> str:
+def unreachable_reason(own: str, hosts: Sequence[str], others: Iterable[str]) -> str:
     """Return why remote members cannot reach this node, or an empty string if they can or it is unknown.
 
     Debian maps the machine's own host name to a loopback address in ``/etc/hosts``, so a node that binds to that name

@@ -21,7 +21,7 @@ from replog.net.tls.credentials import Credentials
 from replog.node.event_log import EventLog
 from replog.paxos.ballot import NodeId
 
-from .authentication import Trust
+from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter
 
 FILES_LOOK_S: Final = 30.0
@@ -39,7 +39,7 @@ class Links(Protocol):
     links: set[Link]
     peer_links: Mapping[NodeId, Link]
     limiter: ConnectionLimiter
-    trust: Trust
+    trust: TlsPolicy
 
     @property
     def peers_connected(self) -> frozenset[NodeId]: ...

@@ -19,8 +19,8 @@ import attrs
 from replog.net.link import Link
 from replog.process.resources import (
     FILES_RESERVE,
+    descriptors_hard_limit,
     descriptors_open,
-    descriptors_to_come,
     small_limits,
     take_descriptors,
 )
@@ -80,10 +80,10 @@ def reserve_connection_limits(clients_wanted: int, member_count: int) -> Connect
     return compute_connection_limits(clients_wanted, member_count, take_descriptors(wanted))
 
 
-def lacks_here(clients_wanted: int, member_count: int, stored_bytes: int) -> list[str]:
+def insufficient_limits(clients_wanted: int, member_count: int, stored_bytes: int) -> list[str]:
     """Return the resource limits that would be too low for a node started here with stores of this size."""
     return [
-        *compute_connection_limits(clients_wanted, member_count, descriptors_to_come()).lacks(),
+        *compute_connection_limits(clients_wanted, member_count, descriptors_hard_limit()).lacks(),
         *small_limits(stored_bytes),
     ]
 

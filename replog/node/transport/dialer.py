@@ -15,11 +15,11 @@ from typing import Final
 import attrs
 import trio
 
-from replog.net.dial import connected_socket, in_words, told_address
+from replog.net.dial import connected_socket, in_words, split_advertised_address
 from replog.net.resolver import NAMES
 from replog.node.interface.address_book import Route
 from replog.paxos.ballot import NodeId
-from replog.process.resources import lack_of
+from replog.process.resources import exhaustion_errno
 
 from .link_log import LinkLog
 
@@ -117,13 +117,13 @@ class PeerDialer:
             began_s = trio.current_time()
             try:
                 addresses = dialled.route.addresses
-                where = told_address(addresses[turn % len(addresses)])
+                where = split_advertised_address(addresses[turn % len(addresses)])
                 sock = await connected_socket(*where, timeout_s=self._dial_timeout_s)
             except OSError as error:
                 turn, is_down = turn + 1, True
                 self._link_log.of_peer("dial", peer, in_words(error))
             except Exception as error:
-                if not lack_of(error):
+                if not exhaustion_errno(error):
                     raise
                 self._link_log.of_peer("dial", peer, str(error))  # no thread is available for the DNS lookup
             else:

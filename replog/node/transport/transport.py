@@ -30,7 +30,7 @@ from replog.process.logger import Logger
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
     HELLO_BYTES_MAX,
-    VISITOR_NAME,
+    ONE_SHOT_CLIENT_NAME,
     FrameError,
     Hello,
     Kind,
@@ -41,7 +41,7 @@ from replog.wire.codec import (
 )
 from replog.wire.principal import ANONYMOUS, Principal
 
-from .authentication import Trust
+from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
 from .link_log import LinkLog
@@ -144,7 +144,7 @@ class Handler(Protocol):
 
     def on_client_closed(self, link: Link) -> None: ...
 
-    async def wait_for_room(self, link: Link) -> None:
+    async def wait_for_capacity(self, link: Link) -> None:
         """Wait until the node can accept more requests from this client (backpressure)."""
 
 
@@ -158,7 +158,7 @@ class Transport:
         options: TransportOptions,
         link_log: LinkLog,
         budget: Budget,
-        trust: Trust,
+        trust: TlsPolicy,
         *,
         member_count: int,
     ) -> None:
@@ -356,7 +356,7 @@ class Transport:
         """Apply the connection limits to the sender of ``hello``. Return why it is refused, or an empty string."""
         if hello.node:
             return self._admit_peer(NodeId(hello.node))
-        refusal = self.limiter.seat(link, is_visitor=hello.name == VISITOR_NAME)
+        refusal = self.limiter.seat(link, is_visitor=hello.name == ONE_SHOT_CLIENT_NAME)
         self.counts["connections_max"] += bool(refusal)
         return refusal
 
@@ -435,7 +435,7 @@ class Transport:
                 while True:
                     if frames:
                         if slowed_by is not None:  # wait before decoding, because a decoded frame takes far more memory
-                            await slowed_by.wait_for_room(link)
+                            await slowed_by.wait_for_capacity(link)
                         take(frames)
                     if slowed_by is not None and link.unsent_bytes:
                         await link.wait_drained()

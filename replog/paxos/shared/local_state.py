@@ -107,7 +107,7 @@ class LocalState(Monotonic):
         for slot in self.damaged:
             assert self.compacted_through <= slot <= chosen_through, self.damaged
 
-    def on_doubted(self, *, is_doubted: bool) -> None:
+    def on_rollback_suspected(self, *, is_doubted: bool) -> None:
         """Suspend or resume voting while a disk rollback is suspected. Unlike abstaining, this is temporary (P9)."""
         self._is_doubted = is_doubted
         self.is_voting = self._may_vote

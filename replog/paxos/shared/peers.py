@@ -17,7 +17,7 @@ import attrs
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import HeartbeatReply
-from replog.paxos.watermark import NO_MEMORY, Watermark
+from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 GUESTS_MAX = 16
 """The most non-members that are tracked at a time. The oldest record is evicted first."""
@@ -234,7 +234,7 @@ class Peers(dict[NodeId, Peer]):
 
         ``incarnation`` is the data directory id under which the node was admitted.
         """
-        return self[node].remembered(incarnation) if node in self else NO_MEMORY
+        return self[node].remembered(incarnation) if node in self else EMPTY_WATERMARK
 
     def forget_lacking(self) -> None:
         """Forget which slots peers could not send, since they may have repaired them by now."""

@@ -190,7 +190,7 @@ class Client:
     def _abandon(self, call: _Call) -> None:
         """Cancel a call. Its caller receives no result."""
         self.count["client_abandoned"] += 1
-        self._io_loop.session.forsake(call)
+        self._io_loop.session.abandon_call(call)
         del self._calls[call]
 
     # --- results ---

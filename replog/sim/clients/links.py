@@ -74,7 +74,7 @@ class ClientLink:
         self._user = user
         self._sent_through_s = self._received_through_s = 0.0
         """The arrival times of the last frame sent to the node and of the last frame sent to the client."""
-        reach = host.driver.following.reach
+        reach = host.driver.peer_handler.address_book
         self.members, self.version = reach.told, reach.version
         """The member list and membership version that the node reports in its handshake."""
         self.is_leading = host.driver.replica.is_leading

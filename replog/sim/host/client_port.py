@@ -121,7 +121,7 @@ class SimLink:
         """Read the queued frames, pausing while the node applies backpressure or has unsent replies for this client."""
         host, unread = self._host, self._unread
         while unread and not self.is_closed:
-            is_backpressured = host.driver.serving.held_up_s(self.number, host.driver.now_s) > 0
+            is_backpressured = host.driver.dispatcher.held_up_s(self.number, host.driver.now_s) > 0
             if is_backpressured or self.unsent_bytes:
                 host.count["client_held_up"] += is_backpressured
                 if is_backpressured:

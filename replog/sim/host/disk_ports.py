@@ -31,12 +31,12 @@ from replog.storage.log.group_commit import (
     SPACE_RETRY_S,
     Abstention,
     Checkpoint,
-    Floor,
+    CompactionStep,
     GroupCommit,
-    Last,
-    Look,
-    Step,
+    InstallFloor,
+    Shutdown,
     Submitted,
+    Wakeup,
     Work,
 )
 from replog.storage.log.group_commit import Job as LogJob
@@ -87,14 +87,14 @@ class SimLogPort:
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
         host = self._host
         host.trace_line(lambda: describe_write(host.node, write))
-        if may_wait and self._may_write_here() and self._run_checked(lambda: self._group_commit.write_here(write)):
+        if may_wait and self._may_write_here() and self._run_checked(lambda: self._group_commit.write_inline(write)):
             self._advance()
             return True
         self._submit(Submitted(ticket, write))
         return False
 
     def _may_write_here(self) -> bool:
-        is_idle = self._in_flight is None and self._group_commit.may_write_here(math.inf)
+        is_idle = self._in_flight is None and self._group_commit.can_write_inline(math.inf)
         return is_idle and self._inline_random.random() < self._host.options.durable_here_rate
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
@@ -130,7 +130,7 @@ class SimLogPort:
             host.count["install_crash"] += 1
             host.crash("between state and floor")
             raise Killed
-        self._submit(Floor(through, membership, lambda: self._events.append(FloorInstalled(through))))
+        self._submit(InstallFloor(through, membership, lambda: self._events.append(FloorInstalled(through))))
 
     def abstain(self, reason: str) -> None:
         self._host.count["reformat_detected"] += 1
@@ -150,7 +150,7 @@ class SimLogPort:
             if work is None:
                 self._sleep()
                 return
-            if isinstance(work, Look):
+            if isinstance(work, Wakeup):
                 group_commit.perform(work)
             else:
                 self._begin(work)
@@ -175,7 +175,7 @@ class SimLogPort:
     def _begin(self, work: Work) -> None:
         self._in_flight = work
         host, faults = self._host, self._host.faults
-        random = self._journal_random if isinstance(work, Step | Checkpoint) else self._random
+        random = self._journal_random if isinstance(work, CompactionStep | Checkpoint) else self._random
         seconds = faults.write_s * (0.5 + random.random())
         if isinstance(work, Checkpoint):
             seconds *= CHECKPOINT_WRITES
@@ -261,9 +261,9 @@ class SimLogPort:
         """Shut down cleanly: finish the queued work and checkpoint, losing power after ``steps`` disk operations."""
         group_commit, disk, work = self._group_commit, self._host.disk, self._in_flight
         disk.cut_after(steps)
-        group_commit.submit(Last())
+        group_commit.submit(Shutdown())
         with contextlib.suppress(StorageError):
-            while work is None or (self._perform(work) and not isinstance(work, Last)):
+            while work is None or (self._perform(work) and not isinstance(work, Shutdown)):
                 work = self._next()
             self._log.finish()
         self._host.count["stop_cut"] += disk.has_failed

@@ -71,7 +71,7 @@ class WatchedReplica(Replica):
             host.checker.on_released(host.node, record, host.disk)
             host.checker.on_stamped(record, host.scheduler.true_ms())
         for ready in effects.reads:
-            host.checker.reads.on_ready(host.node, ready, self.standing.membership)
+            host.checker.reads.on_ready(host.node, ready, self.local_state.membership)
         return effects
 
 
@@ -150,7 +150,7 @@ class TraceLog:
 
 def sizes_of(driver: Driver) -> list[Size]:
     """Return the current size and the limit of each in-memory collection of the core and the driver."""
-    parts = (driver.replica, driver.sending, driver.applying, driver.jobs, driver.clients, driver.serving)
+    parts = (driver.replica, driver.peer_sender, driver.apply_queue, driver.jobs, driver.clients, driver.dispatcher)
     return [size for part in parts for size in part.sizes()]
 
 
@@ -168,7 +168,7 @@ class TurnWatch:
 
     def on_turn(self, driver: Driver, now_s: float) -> None:
         """Check the driver's state after a turn. Raise ``ViolationFound`` if a check fails."""
-        host, standing = self._host, driver.replica.standing
+        host, standing = self._host, driver.replica.local_state
         positions = (standing.chosen_through, standing.compacted_through, driver.applier.applied_through)
         if positions != self._positions:
             self._positions = positions

@@ -191,10 +191,10 @@ class SimPeers:
         return peer in self._routes
 
     def refuses(self, far: PeerHost) -> bool:
-        own, version = self._host, far.driver.following.reach.version
+        own, version = self._host, far.driver.peer_handler.address_book.version
         lineage, theirs = (Lineage.of(one.driver.applier.genesis, one.driver.replica.membership) for one in (own, far))
         return bool(
-            own.driver.following.reach.refusal_of(far.node, far.disk.identity.incarnation, version)
+            own.driver.peer_handler.address_book.refusal_of(far.node, far.disk.identity.incarnation, version)
             or lineage.refusal_of(own.node, far.node, theirs)
         )
 

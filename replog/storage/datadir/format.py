@@ -15,7 +15,7 @@ from typing import Final
 from replog.errors import ConfigError, StorageError
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.log.read_only import open_pinned_log
 
 from . import layout
@@ -104,13 +104,13 @@ def is_unused(path: Path) -> bool:
         return False
 
 
-def unmake(path: Path) -> None:
+def undo_format(path: Path) -> None:
     """Remove the files that formatting created, leaving the directory empty. Raises ``OSError``.
 
     If this is interrupted, ``is_unused`` still returns True for the directory.
     """
     for name in (IDENTITY_FILE, ORIGIN_FILE, GENESIS_FILE):
         (path / name).unlink(missing_ok=True)
-    sync_folder(path)
+    fsync_directory(path)
     shutil.rmtree(path / LOG_FOLDER)
-    sync_folder(path)
+    fsync_directory(path)

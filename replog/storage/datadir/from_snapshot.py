@@ -29,7 +29,7 @@ from typing import Final
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.log.interface import Identity
 
 from .layout import (
@@ -87,7 +87,7 @@ def _restoring(path: Path) -> Iterator[None]:
         _clear(path)
         make_empty_folder(path, is_restoring=True)
         (path / FOUNDING_FILE).touch(mode=0o600)
-        sync_folder(path)
+        fsync_directory(path)
         try:
             yield
         except BaseException:
@@ -95,7 +95,7 @@ def _restoring(path: Path) -> Iterator[None]:
                 _clear(path)
             raise
         (path / FOUNDING_FILE).unlink()
-        sync_folder(path)
+        fsync_directory(path)
 
 
 @contextmanager
@@ -126,6 +126,6 @@ def _clear(path: Path) -> None:
     for name in (ORIGIN_FILE, IDENTITY_FILE):
         for file in path.glob(f"{name}*"):  # includes the temporary file of an interrupted write
             file.unlink()
-    sync_folder(path)
+    fsync_directory(path)
     (path / FOUNDING_FILE).unlink()
-    sync_folder(path)
+    fsync_directory(path)

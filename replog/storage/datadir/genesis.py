@@ -20,7 +20,7 @@ from replog.storage.state.interface import GENESIS_KEY, StateStore
 GENESIS_FILE: Final = GENESIS_KEY.decode()
 
 
-def noted_genesis(path: Path) -> bytes:
+def read_genesis_file(path: Path) -> bytes:
     """Return the contents of the directory's ``genesis`` file, or ``b""`` if the file is missing or unreadable."""
     try:
         return unseal(GENESIS_KEY, (path / GENESIS_FILE).read_bytes())
@@ -30,11 +30,11 @@ def noted_genesis(path: Path) -> bytes:
 
 def note_genesis(path: Path, genesis: bytes) -> None:
     """Durably write the directory's ``genesis`` file, unless ``genesis`` is empty. Raises ``OSError``."""
-    if genesis and genesis != noted_genesis(path):
+    if genesis and genesis != read_genesis_file(path):
         write_durably(path / GENESIS_FILE, seal(GENESIS_KEY, genesis))
 
 
-def recall_genesis(path: Path, state: StateStore) -> None:
+def copy_genesis_to_state(path: Path, state: StateStore) -> None:
     """Copy the genesis from the directory's ``genesis`` file into ``state``, if the state has none."""
-    if state.get_record(GENESIS_KEY) is None and (genesis := noted_genesis(path)):
+    if state.get_record(GENESIS_KEY) is None and (genesis := read_genesis_file(path)):
         state.put_record(GENESIS_KEY, genesis)

@@ -24,9 +24,9 @@ from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.log.records import Position
 from replog.storage.state.errors import NOT_FROM_LOG
 from replog.storage.state.read_only import StateReport as StateReport
-from replog.storage.state.read_only import look_at_state, read_genesis, verify_state
+from replog.storage.state.read_only import inspect_state, read_genesis, verify_state
 
-from .genesis import noted_genesis
+from .genesis import read_genesis_file
 from .layout import (
     IDENTITY_FILE,
     LOG_FOLDER,
@@ -132,7 +132,7 @@ def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
     with open_pinned_log(path / LOG_FOLDER) as pinned:
         identity = read_identity(path) or pinned.identity()
         log = _log_report(pinned, slots)
-    state = look_at_state(path / STATE_FOLDER) if _has_state(path) else None
+    state = inspect_state(path / STATE_FOLDER) if _has_state(path) else None
     return DirectoryReport(directory=path, holder=holder_of(path), identity=identity, log=log, state=state)
 
 
@@ -155,7 +155,7 @@ def read_genesis_of(directory: Path) -> bytes:
             genesis = log.genesis()
     except StorageError:
         genesis = b""
-    return genesis or read_genesis(directory / STATE_FOLDER) or noted_genesis(directory)
+    return genesis or read_genesis(directory / STATE_FOLDER) or read_genesis_file(directory)
 
 
 def _has_state(path: Path) -> bool:

@@ -36,7 +36,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
 from replog.process.resources import lacking
-from replog.storage.files.atomic import sync_folder, write_durably
+from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.fail_stop import Failure
 from replog.storage.files.preallocation import NO_SPACE, exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE
@@ -129,7 +129,7 @@ def create_log_and_identity(path: Path, *, node: NodeId, cluster: bytes, members
     identity = Identity(cluster, node, secrets.token_bytes(16), membership)
     (path / LOG_FOLDER).mkdir(mode=0o700)
     create_log(path / LOG_FOLDER, identity)
-    sync_folder(path / LOG_FOLDER)  # LMDB fsyncs the file's contents, but not its directory entry
+    fsync_directory(path / LOG_FOLDER)  # LMDB fsyncs the file's contents, but not its directory entry
     write_origin(path)
     write_durably(path / IDENTITY_FILE, encode_identity(identity))
     return identity
@@ -275,7 +275,7 @@ def make_folder(path: Path) -> None:
     absent = [folder for folder in (path, *path.parents) if not folder.exists()]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     for folder in absent or [path]:
-        sync_folder(folder.parent)
+        fsync_directory(folder.parent)
 
 
 def _refuse_contents(path: Path, *, is_restoring: bool) -> None:

@@ -24,13 +24,13 @@ import msgspec
 from replog.errors import Lacking, Refused, StorageError, StorageFull
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.process.resources import lacking
-from replog.storage.files.atomic import sync_folder, write_durably
-from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
+from replog.storage.files.atomic import fsync_directory, write_durably
+from replog.storage.files.preallocation import DISK_FULL, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
-from replog.storage.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
+from replog.storage.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_directory
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.rows import RECORDS, seal
@@ -107,14 +107,14 @@ def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
         with closing(StateEnvironment(state_path, _MAP_STEP_BYTES, is_migrating=True)) as state:
             applied_through = state.position.applied_through
             if state.position.format != FORMAT or state.get(RECORDS, FIRST_RELEASE_KEY) is None:
-                remove_folder(state_path / INCOMING_FOLDER)  # a half-received snapshot in the old stream format
-                sync_folder(state_path)
+                remove_directory(state_path / INCOMING_FOLDER)  # a half-received snapshot in the old stream format
+                fsync_directory(state_path)
                 # The first release did not record snapshot installs. A state beyond a gap in the log came from one.
                 has_gap = any(slot not in accepted for slot in range(chosen_through + 1, applied_through + 1))
                 _convert_state(state, installed_through=applied_through if has_gap else BEFORE_LOG)
     except (OSError, lmdb.Error, StorageFull) as error:
         what = f"{path} can't be migrated from the first release"
-        if isinstance(error, StorageFull) or is_of_no_space(error):
+        if isinstance(error, StorageFull) or is_disk_full_error(error):
             raise Lacking(f"{what}: {DISK_FULL}. Nothing is lost. Free some space, then start again.") from error
         raise lacking(what, error) or StorageError(
             f"{what}: {error}. Check the directory's owner and the disk, then start again: the migration resumes."

@@ -28,7 +28,7 @@ from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.process.resources import lacking
-from replog.storage.files.atomic import sync_folder, write_durably
+from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
@@ -124,7 +124,7 @@ class RejoiningDirectory:
         """Remove the ``rejoin`` marker, leaving the current identity in place. Raises ``StorageError``."""
         with _disk_errors(self.path):
             (self.path / REJOIN_FILE).unlink(missing_ok=True)
-            sync_folder(self.path)
+            fsync_directory(self.path)
         self.becoming = None
 
     def become(self, membership: Membership, genesis: bytes = b"") -> Identity:
@@ -145,7 +145,7 @@ class RejoiningDirectory:
                 shutil.rmtree(log_path)
             log_path.mkdir(mode=0o700)
             create_log(log_path, identity)
-            sync_folder(log_path)
+            fsync_directory(log_path)
             write_origin(self.path)
             note_genesis(self.path, genesis)
             write_durably(self.path / IDENTITY_FILE, encode_identity(identity))

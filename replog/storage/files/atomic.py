@@ -9,7 +9,7 @@ from pathlib import Path
 from replog.errors import Refused
 
 
-def open_anew(path: Path) -> int:
+def create_private_file(path: Path) -> int:
     """Create a file that only its owner can read, and return a descriptor for writing. Raises ``OSError``.
 
     An existing file is unlinked rather than overwritten, because it could be open elsewhere, readable by others, or a
@@ -25,14 +25,14 @@ def write_durably(path: Path, data: bytes | Callable[[int], bytes]) -> None:
     ``data`` may be a function that computes the contents from the new file's descriptor. Raises ``OSError``.
     """
     partial = path.with_name(f"{path.name}.partial")
-    descriptor = open_anew(partial)
+    descriptor = create_private_file(partial)
     try:
         write_at(descriptor, partial, data if isinstance(data, bytes) else data(descriptor), 0)
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
     partial.rename(path)
-    sync_folder(path.parent)
+    fsync_directory(path.parent)
 
 
 def replaceable(path: Path, beginning: bytes) -> Path:
@@ -68,7 +68,7 @@ def write_at(descriptor: int, path: Path, data: bytes, position: int) -> None:
         raise OSError(error.errno, error.strerror, str(path)) from None
 
 
-def sync_folder(path: Path) -> None:
+def fsync_directory(path: Path) -> None:
     """Fsync the directory ``path``, which makes its entries durable. Raises ``OSError``."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

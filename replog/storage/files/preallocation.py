@@ -18,7 +18,7 @@ DISK_FULL: Final = "its disk is full, or this user's disk quota is used up"
 _ZEROS: Final = bytes(2**20)
 
 
-def is_of_no_space(error: BaseException | None) -> bool:
+def is_disk_full_error(error: BaseException | None) -> bool:
     """Return whether ``error`` or one of its causes means a full disk. Compares text, because LMDB gives no errno."""
     while error is not None and not any(os.strerror(code) in str(error) for code in NO_SPACE):
         error = error.__cause__
@@ -30,7 +30,7 @@ def exhaustion_error(what: object, error: BaseException) -> Lacking | None:
 
     Use this when creating a file: no stored data was overwritten, so a full disk is not a storage failure.
     """
-    if is_of_no_space(error):
+    if is_disk_full_error(error):
         return Lacking(f"{what}: {DISK_FULL}. Nothing stored is at fault: free some space, then start again.")
     return lacking(what, error)
 

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import lmdb
 
 from replog.errors import AddressSpaceFull, Lacking, StorageError
-from replog.process.resources import lack_of, lacking
+from replog.process.resources import exhaustion_errno, lacking
 
 from .meta_pages import UnfinishedCommit
 
@@ -110,7 +110,7 @@ def make_environment(path: Path, map_bytes: int) -> lmdb.Environment:
     return open_environment(path, map_bytes)
 
 
-def put_in_place(new_path: Path, data_path: Path) -> None:
+def replace_data_file(new_path: Path, data_path: Path) -> None:
     """Replace the LMDB file ``data_path`` with the closed file ``new_path``. The caller must fsync the directory.
 
     The reader table (``lock.mdb``) is removed too. A reader of the old file keeps that table alive, and it holds the
@@ -221,7 +221,7 @@ def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable
             if reader_check():  # entries of dead processes were freed
                 continue
         except lmdb.Error as error:
-            if lack_of(error) != errno.EAGAIN:
+            if exhaustion_errno(error) != errno.EAGAIN:
                 raise
             reason = (
                 f"a process in another container uses it and has the same process id, {os.getpid()}, which LMDB does "

@@ -13,7 +13,7 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 
 from .meta_pages import read_roots
 
@@ -44,7 +44,7 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
         os.posix_fadvise(descriptor, 0, FOLIO_BYTES_MAX, os.POSIX_FADV_DONTNEED)
         kept_bytes = max(0, _used_bytes(descriptor) - FOLIO_BYTES_MAX) if is_lmdb else 0
         os.posix_fadvise(descriptor, kept_bytes, 0, os.POSIX_FADV_DONTNEED)  # length 0 means to the end of the file
-        sync_folder(path.parent)
+        fsync_directory(path.parent)
     except OSError as error:
         raise lacking(f"{path} can't be made durable", error) or StorageError(
             f"{path}: a write failed that an earlier process had begun ({error}). No acknowledged data depends on "

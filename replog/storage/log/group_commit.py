@@ -65,7 +65,7 @@ class Submitted(msgspec.Struct, frozen=True, gc=False):
     write: LogWrite
 
 
-class Floor(msgspec.Struct, frozen=True, gc=False):
+class InstallFloor(msgspec.Struct, frozen=True, gc=False):
     """A queued call of ``LogStore.install_floor``, which runs in order with the writes."""
 
     through: Slot
@@ -79,13 +79,13 @@ class Abstention(msgspec.Struct, frozen=True, gc=False):
     reason: str
 
 
-class Look(msgspec.Struct, frozen=True, gc=False):
+class Wakeup(msgspec.Struct, frozen=True, gc=False):
     """A job that wakes an idle log writer, so that it checks whether a checkpoint or compaction is due."""
 
     is_compaction_asked: bool = False
 
 
-class Last(msgspec.Struct, frozen=True, gc=False):
+class Shutdown(msgspec.Struct, frozen=True, gc=False):
     """The final job, which tells the log writer to shut down."""
 
 
@@ -100,7 +100,7 @@ class Group(msgspec.Struct, frozen=True, gc=False):
         return [submitted.write for submitted in self.submitted]
 
 
-class Step(msgspec.Struct, frozen=True, gc=False):
+class CompactionStep(msgspec.Struct, frozen=True, gc=False):
     """One step of log compaction, which deletes a bounded number of slots."""
 
 
@@ -108,14 +108,14 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False):
     """A checkpoint, which copies the journaled writes into LMDB (``LogStore.checkpoint``)."""
 
 
-Job = Submitted | Floor | Abstention | Look | Last
-Work = Group | Floor | Abstention | Step | Checkpoint | Look | Last
+Job = Submitted | InstallFloor | Abstention | Wakeup | Shutdown
+Work = Group | InstallFloor | Abstention | CompactionStep | Checkpoint | Wakeup | Shutdown
 
 
 class GroupCommit:
     """The job queue of one log writer, which batches queued writes into groups.
 
-    Only one thread at a time may perform work. ``submit`` and ``may_write_here`` are called by the submitting thread.
+    Only one thread at a time may perform work. ``submit`` and ``can_write_inline`` are called by the submitting thread.
 
     Args:
         on_durable: Called once per group with the last ticket. That write and all earlier ones are durable.
@@ -169,9 +169,9 @@ class GroupCommit:
     def request_compaction(self, through: Slot) -> None:
         """Allow compaction of the slots up to ``through``."""
         self._compactable_through = max(self._compactable_through, through)
-        self.submit(Look(is_compaction_asked=True))
+        self.submit(Wakeup(is_compaction_asked=True))
 
-    def may_write_here(self, is_fast_below_s: float) -> bool:
+    def can_write_inline(self, is_fast_below_s: float) -> bool:
         """Return whether the caller's thread may write directly: no job is pending, and recent commits were fast."""
         return self._submitted == self._finished and self._recent_s <= is_fast_below_s
 
@@ -204,7 +204,7 @@ class GroupCommit:
             group.append(job)
         return Group(group)
 
-    def after(self) -> Step | Checkpoint | None:
+    def after(self) -> CompactionStep | Checkpoint | None:
         """Return the checkpoint or compaction step that is due before the next job, if any.
 
         Compaction runs when the queue is empty, and under load often enough to keep up with the writes.
@@ -214,7 +214,7 @@ class GroupCommit:
         if not self._is_compaction_wanted:
             return None
         is_idle = self._held is None and self._jobs.empty()
-        return Step() if is_idle or self._has_written_a_step else None
+        return CompactionStep() if is_idle or self._has_written_a_step else None
 
     @property
     def checkpoint_in_s(self) -> float:
@@ -244,7 +244,7 @@ class GroupCommit:
             StorageError: The outcome is unknown. No more work may be performed.
         """
         match work:
-            case Group() | Floor() | Abstention():
+            case Group() | InstallFloor() | Abstention():
                 try:
                     self._make_durable(work)
                 except StorageFull:
@@ -253,20 +253,20 @@ class GroupCommit:
                     return False
                 self.is_waiting_for_space = False
                 self._report_durable(work)
-            case Look():
+            case Wakeup():
                 if work.is_compaction_asked:
                     self._update_compaction_target()
                 self._finished += 1
-            case Last():
+            case Shutdown():
                 self._finished += 1
-            case Step():
+            case CompactionStep():
                 self._compact()
             case Checkpoint():
                 self._store.checkpoint()
                 self._checkpoints += 1
         return True
 
-    def _make_durable(self, work: Group | Floor | Abstention) -> None:
+    def _make_durable(self, work: Group | InstallFloor | Abstention) -> None:
         if isinstance(work, Group):
             self._write(work.writes)
         elif isinstance(work, Abstention):
@@ -274,19 +274,19 @@ class GroupCommit:
         else:
             self._store.install_floor(work.through, work.membership)
 
-    def _report_durable(self, work: Group | Floor | Abstention) -> None:
+    def _report_durable(self, work: Group | InstallFloor | Abstention) -> None:
         if isinstance(work, Group):
             self._on_durable(work.submitted[-1].ticket)
             self._finished += len(work.submitted)
         else:
-            if isinstance(work, Floor):
+            if isinstance(work, InstallFloor):
                 work.on_installed()
             self._finished += 1
 
-    def write_here(self, write: LogWrite) -> bool:
+    def write_inline(self, write: LogWrite) -> bool:
         """Make ``write`` durable on the calling thread. Return False if the disk is full and nothing was written.
 
-        Call this only if ``may_write_here`` returned True. It wakes the log thread if the write makes a checkpoint or a
+        Call this only if ``can_write_inline`` returned True. It wakes the log thread if the write makes a checkpoint or a
         compaction step due. Raises ``StorageError``.
         """
         before_s = self._store.checkpoint_at_s
@@ -296,7 +296,7 @@ class GroupCommit:
             return False
         is_step_due = self._is_compaction_wanted and self._has_written_a_step
         if is_step_due or self._store.checkpoint_at_s < before_s:
-            self.submit(Look())
+            self.submit(Wakeup())
         return True
 
     def make_space(self) -> bool:

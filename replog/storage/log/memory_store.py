@@ -23,7 +23,7 @@ from .records import JournalMark, Position
 
 
 class MemoryLogStore:
-    """An in-memory implementation of ``LogStore`` and ``LogBehind``."""
+    """An in-memory implementation of ``LogStore`` and ``BackingLog``."""
 
     def __init__(self, identity: Identity) -> None:
         self.identity = identity

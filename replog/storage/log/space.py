@@ -21,7 +21,7 @@ import lmdb
 from attrs.validators import ge, instance_of, optional
 
 from replog.errors import AddressSpaceFull, StorageError, StorageFull
-from replog.paxos.option_validation import kinds_checked
+from replog.paxos.option_validation import with_type_checks
 from replog.storage.files.preallocation import DISK_FULL, allocate_blocks, can_allocate
 from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, whole_pages
 
@@ -31,7 +31,7 @@ PATH_BYTES: Final = 128 * 1024
 _ALLOCATION_BYTES: Final = MIB // 4
 
 
-@attrs.frozen(kw_only=True, field_transformer=kinds_checked)
+@attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class LogLimits:
     """Size limits and storage options of the log.
 

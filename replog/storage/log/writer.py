@@ -25,11 +25,11 @@ from replog.paxos.membership import Membership
 from .group_commit import (
     SPACE_RETRY_S,
     Abstention,
-    Floor,
     Group,
     GroupCommit,
+    InstallFloor,
     Job,
-    Last,
+    Shutdown,
     Submitted,
     WriterStatistics,
 )
@@ -97,7 +97,7 @@ class LogWriter:
         """Queue ``write`` to become durable after all earlier writes. Tickets must ascend. Never blocks."""
         self._group_commit.submit(Submitted(ticket, write))
 
-    def write_here(self, write: LogWrite, *, is_fast_below_s: float) -> bool:
+    def write_inline(self, write: LogWrite, *, is_fast_below_s: float) -> bool:
         """Make ``write`` durable on the caller's thread, if the log thread is idle and recent commits were fast.
 
         This saves two thread switches, which cost half as much as a commit on a fast disk. Returns False if nothing was
@@ -107,12 +107,12 @@ class LogWriter:
             StorageError: The commit failed, and the process must exit.
         """
         group_commit = self._group_commit
-        if not group_commit.may_write_here(is_fast_below_s):
+        if not group_commit.can_write_inline(is_fast_below_s):
             return False
         if not self._write_lock.acquire(blocking=False):
             return False  # a checkpoint is under way
         try:
-            return group_commit.write_here(write)
+            return group_commit.write_inline(write)
         finally:
             self._write_lock.release()
 
@@ -125,7 +125,7 @@ class LogWriter:
 
         No compaction that reaches ``through`` is reported before that callback.
         """
-        self._group_commit.submit(Floor(through, membership, on_installed))
+        self._group_commit.submit(InstallFloor(through, membership, on_installed))
 
     def request_abstention(self, reason: str) -> None:
         """Queue a call of ``LogStore.abstain`` behind the submitted writes."""
@@ -145,7 +145,7 @@ class LogWriter:
         if self._thread.ident is None:  # it was never started
             self._guarded(self._store.finish)
         elif self._thread.is_alive():
-            self._group_commit.submit(Last())
+            self._group_commit.submit(Shutdown())
             self._thread.join()
 
     @property
@@ -194,16 +194,16 @@ class LogWriter:
         """Perform ``job`` with its group, then any due checkpoint or compaction. Return True to stop the thread."""
         group_commit = self._group_commit
         work = group_commit.begin(job) if job is not None else None
-        if isinstance(work, Group | Floor | Abstention):
+        if isinstance(work, Group | InstallFloor | Abstention):
             if not self._write(work):
                 return True
         elif work is not None:
             group_commit.perform(work)
         while not self._has_failed and (due := group_commit.after()) is not None:
             group_commit.perform(due)
-        return isinstance(work, Last)
+        return isinstance(work, Shutdown)
 
-    def _write(self, work: Group | Floor | Abstention) -> bool:
+    def _write(self, work: Group | InstallFloor | Abstention) -> bool:
         """Perform a write, retrying while the disk is full. Return False if the writer was closed while waiting.
 
         No later job may be written after that.

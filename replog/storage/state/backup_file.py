@@ -18,7 +18,7 @@ import msgspec
 
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
-from replog.storage.files.atomic import sync_folder, write_at
+from replog.storage.files.atomic import fsync_directory, write_at
 from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, read_page
 
 from .interface import StateStore
@@ -118,7 +118,7 @@ class BackupWriter:
         os.fsync(self._descriptor)
         self._partial.rename(path)
         self._is_finished = True
-        sync_folder(path.parent)
+        fsync_directory(path.parent)
 
     def close(self) -> None:
         """Close the file, and delete it if the backup was not finished."""

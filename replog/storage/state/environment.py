@@ -31,14 +31,14 @@ from crc32c import crc32c
 
 from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import (
     begin_reading,
     finish_commit,
     make_environment,
     open_environment,
-    put_in_place,
+    replace_data_file,
 )
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
@@ -353,8 +353,8 @@ class StateEnvironment(StateFile):
             old_space = self._space
             with self._lock:
                 self._env.close()
-                put_in_place(data_path, self.data_path)
-                sync_folder(self.path)
+                replace_data_file(data_path, self.data_path)
+                fsync_directory(self.path)
                 before_reading()
                 self._open()
             old_space.close()  # frees the old file's blocks, which is slow, so readers are not locked out
@@ -428,7 +428,7 @@ def check_roots_of(data_path: Path) -> int:
     return size
 
 
-def remove_folder(path: Path) -> None:
+def remove_directory(path: Path) -> None:
     """Remove a directory and its contents, if it exists."""
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(path)

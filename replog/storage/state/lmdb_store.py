@@ -25,17 +25,17 @@ import lmdb
 from replog.errors import AddressSpaceFull, Damaged, ReplogError, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.process.resources import lacking
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.fail_stop import Failure
 from replog.storage.files.preallocation import exhaustion_error
-from replog.storage.lmdb.environment import DATA_FILE, put_in_place
+from replog.storage.lmdb.environment import DATA_FILE, replace_data_file
 from replog.storage.lmdb.page_cache import settle
 
-from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, put_position, remove_folder
+from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, put_position, remove_directory
 from .rows import DATA, RECORDS, SUM_BYTES, seal_all
 from .snapshot_receiver import ReceivedSnapshot
 from .snapshot_stream import LmdbStateSnapshot, bare_stream
-from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, lay_over, scan_by_windows
+from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, merge_buffered, scan_by_windows
 
 _SORT_RUN: Final = 4096
 """The number of keys sorted and stored at a time. Sorting holds the GIL, which would block the event loop."""
@@ -186,7 +186,9 @@ class LmdbStateStore:
         A flush may commit in the meantime. That is harmless, because its changes stay buffered until ``end_flush``.
         """
         generations = (self._data_flushing, self._data) if tree == DATA else (self._records_flushing, self._records)
-        return lay_over(partial(self._environment.rows, tree), generations, start, stop, count, is_reverse, covered)
+        return merge_buffered(
+            partial(self._environment.rows, tree), generations, start, stop, count, is_reverse, covered
+        )
 
     # --- flush ---
 
@@ -360,7 +362,7 @@ class LmdbStateStore:
     def _drop_received(self) -> None:
         self._close_received()
         try:
-            remove_folder(self._environment.path / INCOMING_FOLDER)
+            remove_directory(self._environment.path / INCOMING_FOLDER)
         except OSError as error:
             raise self._fail(error) from error
 
@@ -393,7 +395,7 @@ def _open_environment(path: Path, step_bytes: int) -> StateEnvironment:
     """Clean up and fsync what an earlier process left in ``path``, then open the state, creating it if absent."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        remove_folder(path / FRESH_FOLDER)
+        remove_directory(path / FRESH_FOLDER)
         if not (path / DATA_FILE).exists():
             _make_empty(path, step_bytes)
         settle(path / DATA_FILE, is_lmdb=True)
@@ -411,7 +413,7 @@ def _make_empty(path: Path, step_bytes: int) -> None:
     fresh = path / FRESH_FOLDER
     fresh.mkdir(mode=0o700)
     StateEnvironment.create(fresh, step_bytes).close()
-    put_in_place(fresh / DATA_FILE, path / DATA_FILE)
-    remove_folder(fresh)
-    sync_folder(path)
-    sync_folder(path.parent)
+    replace_data_file(fresh / DATA_FILE, path / DATA_FILE)
+    remove_directory(fresh)
+    fsync_directory(path)
+    fsync_directory(path.parent)

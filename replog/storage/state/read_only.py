@@ -56,7 +56,7 @@ class StateReport:
     installed_through: Slot = BEFORE_LOG
 
 
-def look_at_state(path: Path) -> StateReport:
+def inspect_state(path: Path) -> StateReport:
     """Check the structure of the state in the directory ``path``, and return a summary.
 
     Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
@@ -129,7 +129,7 @@ class _Pinned(StateFile):
         """Do nothing, because the caller closes the read transaction."""
 
 
-class RecordsBeside:
+class ReadOnlyRecords:
     """Read-only access to the applier's records in a state file. Implements ``apply.records.Records``."""
 
     def __init__(self, path: Path, read: Callable[[bytes, bytes], bytes | None]) -> None:
@@ -148,11 +148,11 @@ class RecordsBeside:
 
 
 @contextmanager
-def records_beside(path: Path) -> Iterator[RecordsBeside]:
-    """Open the applier's records of the state in ``path`` read-only. Raises the errors of ``snapshot_beside``."""
+def open_records_read_only(path: Path) -> Iterator[ReadOnlyRecords]:
+    """Open the applier's records of the state in ``path`` read-only. Raises the errors of ``open_snapshot_read_only``."""
     try:
         with pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
-            yield RecordsBeside(path, read)
+            yield ReadOnlyRecords(path, read)
     except UnknownFormat as error:
         raise unknown_format(path, error) from error
 
@@ -170,14 +170,14 @@ def read_members(path: Path) -> Membership | None:
 def _read_record(path: Path, key: bytes) -> bytes:
     """Return one of the applier's records, or ``b""`` if it is missing or unreadable."""
     try:
-        with records_beside(path) as records:
+        with open_records_read_only(path) as records:
             return records.get_record(key) or b""
     except StorageError:
         return b""
 
 
 @contextmanager
-def snapshot_beside(path: Path) -> Iterator[LmdbStateSnapshot]:
+def open_snapshot_read_only(path: Path) -> Iterator[LmdbStateSnapshot]:
     """Open a read-only snapshot of the last flush of the state in the directory ``path``.
 
     Raises:

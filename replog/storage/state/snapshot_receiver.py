@@ -16,12 +16,12 @@ import msgspec
 
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.storage.files.atomic import sync_folder
-from replog.storage.files.preallocation import DISK_FULL, is_of_no_space
+from replog.storage.files.atomic import fsync_directory
+from replog.storage.files.preallocation import DISK_FULL, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_cache import settle
 
-from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_folder
+from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_directory
 from .rows import first_damaged
 from .snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame
 
@@ -85,13 +85,13 @@ class ReceivedSnapshot:
             if received.name == name:
                 return received
             received.close()
-        remove_folder(path)
+        remove_directory(path)
         try:
             path.mkdir(mode=0o700)
             environment = StateEnvironment.create(path, step_bytes)
-            sync_folder(path.parent)
+            fsync_directory(path.parent)
         except (OSError, lmdb.Error, StorageError) as error:
-            if is_of_no_space(error):
+            if is_disk_full_error(error):
                 raise StorageFull(
                     f"{path}: no space to receive a state ({DISK_FULL}). Free some space; the node retries by itself."
                 ) from error
@@ -110,7 +110,7 @@ class ReceivedSnapshot:
             received.close()
             if received._receiving.applied_through > applied_through:
                 return
-        remove_folder(path)
+        remove_directory(path)
 
     @classmethod
     def _resume(cls, path: Path, step_bytes: int) -> ReceivedSnapshot | None:
@@ -237,7 +237,7 @@ class ReceivedSnapshot:
         if self._is_open:
             self._commit_whole(applied_through)
             self.close()
-        sync_folder(self._environment.path)
+        fsync_directory(self._environment.path)
         self._is_finished = True
 
     def _commit_whole(self, applied_through: Slot) -> None:

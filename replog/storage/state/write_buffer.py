@@ -98,7 +98,7 @@ class Generation:
         self._view: Callable[[], GenerationView | None] = _no_view
         """A weak reference to the newest view, which lives as long as it or an older view is in use."""
 
-    def begin_moment(self) -> GenerationView:
+    def open_generation_view(self) -> GenerationView:
         """Return a view of the buffer as it is now, unaffected by later writes."""
         view, last = GenerationView(self), self._view()
         if last is not None:
@@ -210,7 +210,7 @@ class GenerationView:
         return (self.overwritten,) if self.next is None else (self.next.overwritten, self.overwritten)
 
 
-def lay_over(
+def merge_buffered(
     read: Read,
     generations: tuple[Generation | GenerationView, ...],
     start: bytes,

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from replog.errors import ReplogError
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from tests.unit.storage.power_cut import ROOT, PowerCut
 from tests.unit.storage.state_writer import Acknowledged, check
 
@@ -43,7 +43,7 @@ def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]
 def node(power_cut: PowerCut) -> Path:
     """A data directory with a state that stands at slot ``OLD``, all of it durable."""
     power_cut.node.mkdir()
-    sync_folder(power_cut.mount)
+    fsync_directory(power_cut.mount)
     write(power_cut.node / "state", "-", OLD)
     return power_cut.node
 

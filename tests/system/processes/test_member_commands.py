@@ -14,7 +14,7 @@ import trio
 
 from replog import LocalCluster, local_cluster
 from replog.errors import ChangeRefused
-from replog.joining.membership_changes import adding, carry_out, removing
+from replog.joining.membership_changes import adding, removing, submit_change
 from replog.ports import free_ports
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
@@ -127,7 +127,7 @@ async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> 
 
         async def add(address: str) -> None:
             async with cluster.client() as client:
-                await carry_out(client, adding("", address), timeout_s=DEADLINE_S)
+                await submit_change(client, adding("", address), timeout_s=DEADLINE_S)
 
         async with trio.open_nursery() as nursery:
             for address in addresses:
@@ -136,7 +136,7 @@ async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> 
             members = await client.members()
             assert {members.addresses[name] for name in members.learners} == set(addresses)
             with pytest.raises(ChangeRefused, match="version 5, not 3"):
-                await carry_out(client, removing("n2"), timeout_s=DEADLINE_S, if_version=3)
+                await submit_change(client, removing("n2"), timeout_s=DEADLINE_S, if_version=3)
 
 
 async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import META_KEY, Meta, begin_new_life, encode_meta, flush
+from replog.apply.metadata import META_KEY, Meta, begin_new_timeline, encode_meta, flush
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
@@ -111,7 +111,7 @@ def test_what_is_no_batch_is_not_the_first_one() -> None:
 def test_a_restored_cluster_begins_once() -> None:
     """Founders begin with one state and all see its next command; a witness that came between them can't know."""
     saved = live(new(), MIDDLE)
-    begin_new_life(saved, bytes(16))
+    begin_new_timeline(saved, bytes(16))
     position = Applier(Ledger(), saved).applied_through
     nodes = [Applier(Ledger(), received(saved)) for _ in range(2)]
     nodes.append(Applier(Ledger(), taught(saved)))

@@ -10,7 +10,7 @@ import pytest
 from replog.apply import compatibility as machine_terms_module
 from replog.apply import metadata
 from replog.apply.applier import Applier
-from replog.apply.compatibility import APPLY_VERSION, difference, machine_terms, python_tag
+from replog.apply.compatibility import APPLY_VERSION, compatibility_parameters, difference, python_tag
 from replog.apply.sessions import SessionOptions
 from replog.errors import StorageError
 from replog.paxos.ballot import Slot
@@ -21,7 +21,7 @@ from tests.unit.node.machines import Ledger
 
 def test_members_with_the_same_options_agree() -> None:
     """Two processes of one installation find nothing."""
-    assert difference(machine_terms(SessionOptions()), machine_terms(SessionOptions())) == ""
+    assert difference(compatibility_parameters(SessionOptions()), compatibility_parameters(SessionOptions())) == ""
 
 
 @pytest.mark.parametrize("name", attrs.fields_dict(SessionOptions))
@@ -30,7 +30,7 @@ def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
     usual = SessionOptions()
     value = getattr(usual, name)
     other = attrs.evolve(usual, **{name: value + 1})
-    told = difference(machine_terms(usual), machine_terms(other))
+    told = difference(compatibility_parameters(usual), compatibility_parameters(other))
     assert told == f"[sessions] {name}: {value} here, {value + 1} there"
 
 

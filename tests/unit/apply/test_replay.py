@@ -12,9 +12,9 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.compatibility import python_tag
 from replog.apply.limits import OFFSET_BITS
-from replog.apply.metadata import Meta, begin_new_life, write_meta
+from replog.apply.metadata import Meta, begin_new_timeline, write_meta
 from replog.apply.outcomes import SessionGone
-from replog.apply.replay import defer_interrupts, interrupts_heard_again, refuse_other_python, replay
+from replog.apply.replay import defer_interrupts, refuse_other_python, repeat_interrupts, replay
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission
 from replog.errors import Refused
@@ -125,9 +125,9 @@ def test_an_interrupt_from_the_keyboard_is_no_failed_command() -> None:
 
 def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
     """And none is made up."""
-    with interrupts_heard_again():
+    with repeat_interrupts():
         pass
-    with pytest.raises(KeyboardInterrupt), interrupts_heard_again(), suppress(KeyboardInterrupt):
+    with pytest.raises(KeyboardInterrupt), repeat_interrupts(), suppress(KeyboardInterrupt):
         signal.raise_signal(signal.SIGINT)
 
 
@@ -174,7 +174,7 @@ def test_a_log_of_another_python_is_not_run() -> None:
 def test_a_state_that_has_applied_nothing_begins_no_new_life() -> None:
     """It would look like a cluster that was brought back, and be empty."""
     with pytest.raises(Refused, match="nothing to restore"):
-        begin_new_life(MemoryStateStore(), bytes(16))
+        begin_new_timeline(MemoryStateStore(), bytes(16))
 
 
 def test_a_new_life_answers_a_retry_of_the_old_one_and_runs_nothing_more_of_it() -> None:
@@ -182,7 +182,7 @@ def test_a_new_life_answers_a_retry_of_the_old_one_and_runs_nothing_more_of_it()
     run = Run(lambda _state, command: command.payload)
     run(b"a")
     run.flush()
-    begin_new_life(run.store, bytes(16))
+    begin_new_timeline(run.store, bytes(16))
     run.applier, run.sequence = Applier(Machine(lambda _state, _command: b"again"), run.store), 1
     assert run(b"a") == [b"a"]
     assert run.slot(msgspec.msgpack.encode(Commands(run.session, 2, 2, [b"b"], KEY))) == [SessionGone(run.session)]

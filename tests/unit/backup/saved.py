@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.compatibility import machine_terms
+from replog.apply.compatibility import compatibility_parameters
 from replog.apply.metadata import META_KEY, decode_meta
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
@@ -94,7 +94,7 @@ def save(
             is_compared=True,
             members={"n1": "127.0.0.1:7101", "n2": "127.0.0.1:7102", "n3": "127.0.0.1:7103"},
             release="0.1.0",
-            terms=dict(machine_terms(SessionOptions())),
+            terms=dict(compatibility_parameters(SessionOptions())),
             snapshot=snapshot.name.hex(),
             stream_bytes=writer.stream_bytes,
             sha256=writer.sha256,

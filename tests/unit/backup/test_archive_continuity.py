@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.restore import Point, Restored, restore_backup
+from replog.backup.restore import Restored, RestoreTarget, restore_backup
 from replog.backup.segment_file import SegmentWriter
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
@@ -26,7 +26,7 @@ def write_archive(folder: Path, log: Mapping[Slot, bytes], digests: Mapping[Slot
 
 
 def restored(path: Path, archive: Path) -> Restored:
-    point = Point(archive=archive, make_machine=Ledger)
+    point = RestoreTarget(archive=archive, make_machine=Ledger)
     directory = path.with_name(f"from-{archive.name}")
     return restore_backup(path, directory, node=NodeId(1), founders=(NodeId(1),), point=point)
 

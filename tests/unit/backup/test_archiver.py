@@ -14,9 +14,9 @@ import pytest
 import trio
 
 from replog import Client, LocalCluster, ask_status, local_cluster
-from replog.backup.archiver import ArchiveOptions, Archiver, Segment, Standstill
+from replog.backup.archiver import ArchiveOptions, Archiver, Segment, StallDetector
 from replog.backup.create import take_backup
-from replog.backup.restore import Point, restore_backup
+from replog.backup.restore import RestoreTarget, restore_backup
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
@@ -79,7 +79,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
         assert (await client.status()).archived_through == segments[-1].facts.last_slot
 
     def restored(name: str, machine: type[StateMachine] = Ledger, **point: object) -> tuple[int, int]:
-        to = Point(archive=folder, make_machine=machine, **point)  # type: ignore[arg-type]
+        to = RestoreTarget(archive=folder, make_machine=machine, **point)  # type: ignore[arg-type]
         found = restore_backup(path, tmp_path / name, node=NodeId(1), founders=FOUNDERS, point=to)
         return found.stood.applied_through, counted(tmp_path / name)
 
@@ -256,6 +256,6 @@ async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
 
 def test_a_log_of_which_nothing_comes_is_told_once() -> None:
     """One that does not grow, or comes slowly, is as it should be."""
-    standstill = Standstill()
+    standstill = StallDetector()
     looks = [(7, 7), (7, 7), (7, 9), (8, 12), (8, 12), (8, 13), (13, 13), (13, 20), (13, 13), (13, 20), (13, 20)]
     assert [standstill.is_new(*look) for look in looks] == [False] * 4 + [True] + [False] * 5 + [True]

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from replog.apply.limits import OFFSET_BITS
-from replog.apply.metadata import GAP_SLOTS, begin_new_life
+from replog.apply.metadata import GAP_SLOTS, begin_new_timeline
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import OpenSession, session_key
@@ -27,7 +27,7 @@ DAY_MS = 86_400_000
 def reborn(life: Life) -> Life:
     """The same store, in its new life."""
     life.flush()
-    begin_new_life(life.store, CLUSTER)
+    begin_new_timeline(life.store, CLUSTER)
     life.restart()
     return life
 
@@ -100,7 +100,7 @@ def test_the_members_are_others(quick_path: Path) -> None:
 def test_what_never_began_is_not_brought_back(quick_path: Path) -> None:
     """An empty state is a sign that the wrong thing was saved."""
     with pytest.raises(Refused, match="not begun"):
-        begin_new_life(LmdbStateStore.open(quick_path, map_step_bytes=2**20), CLUSTER)
+        begin_new_timeline(LmdbStateStore.open(quick_path, map_step_bytes=2**20), CLUSTER)
 
 
 def test_a_repeated_opening_finds_the_old_session(quick_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.backup import retention
-from replog.backup.retention import StoredBackup, parse_keep, partial_of, place_of, shelved, surplus
+from replog.backup.retention import StoredBackup, list_backups, parse_keep, partial_of, place_of, surplus
 from replog.errors import ConfigError
 
 from .saved import lived, save
@@ -77,7 +77,7 @@ def test_nothing_goes_for_one_that_is_damaged(tmp_path: Path) -> None:
     paths[1].write_bytes(b"")
     paths[2].write_bytes(whole[:-1])
     (tmp_path / "99999999T999999Z-slot-1.backup").touch()
-    gone, damaged = surplus(shelved(tmp_path), parse_keep("1d"))
+    gone, damaged = surplus(list_backups(tmp_path), parse_keep("1d"))
     assert [backup.path for backup in gone] == [paths[4]]
     assert {backup.path for backup in damaged} == set(paths[:3])
 
@@ -96,7 +96,7 @@ def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, mon
         return path not in paths[1:4]
 
     monkeypatch.setattr(retention, "_is_intact", is_whole)
-    surplus(shelved(tmp_path), parse_keep("2d"))
+    surplus(list_backups(tmp_path), parse_keep("2d"))
     assert sorted(read) == sorted(set(read))
 
 
@@ -120,7 +120,7 @@ def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:
     for days in range(3):
         save(life, place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9))
     life.store.close()
-    found = shelved(tmp_path)
+    found = list_backups(tmp_path)
     assert named in [backup.path for backup in found]
     gone, damaged = surplus(found, parse_keep("1d"))
     assert (len(gone), named in [backup.path for backup in gone], damaged) == (2, False, [])
@@ -132,4 +132,4 @@ def test_names_tell_the_order(tmp_path: Path) -> None:
     partial_of(tmp_path).touch()
     for days in (1, 2, 0):
         place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9 - days).touch()
-    assert [backup.made for backup in shelved(tmp_path)] == [NOON - timedelta(days=days) for days in range(3)]
+    assert [backup.made for backup in list_backups(tmp_path)] == [NOON - timedelta(days=days) for days in range(3)]

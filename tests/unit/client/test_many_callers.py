@@ -64,7 +64,7 @@ def refuse(session: ClientSession) -> None:
 
 def leave_and_return(session: ClientSession) -> None:
     """One caller is cancelled, and asks again."""
-    session.forsake(session._backlog.calls[-1])
+    session.abandon_call(session._backlog.calls[-1])
     session.add(Call([b"x"], 1_000.0))
 
 
@@ -79,12 +79,12 @@ def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> 
     """Whatever becomes of the call first: it is counted once."""
     session = crowded(10)
     gone, late, *others = session._backlog.calls
-    session.forsake(gone)
-    session.forsake(gone)
+    session.abandon_call(gone)
+    session.abandon_call(gone)
     late.abandon()  # its task has heard of it, and the session not yet
     session.end_overdue(0.0)
     assert list(session._backlog.calls) == others
-    session.forsake(late)
+    session.abandon_call(late)
     assert session._backlog.commands == 8
     assert not session._backlog.is_any_gone
 

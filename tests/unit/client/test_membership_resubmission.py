@@ -14,10 +14,10 @@ import pytest
 import trio
 
 from replog.client import Client, ClientOptions, Members
-from replog.client.core.reads import Question
+from replog.client.core.reads import AdminRequest
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
 from replog.joining import join_directory, membership_changes
-from replog.joining.membership_changes import Change, carry_out, moving, removing, wait_until_retired
+from replog.joining.membership_changes import Change, moving, removing, submit_change, wait_until_retired
 from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 
@@ -53,7 +53,7 @@ class Cluster(Client):
         assert timeout is not None
         return trio.current_time() + timeout
 
-    async def _ask(self, question: Question, reply_type: type[Any]) -> Any:
+    async def _ask(self, question: AdminRequest, reply_type: type[Any]) -> Any:
         if trio.current_time() + self.delay_s > question.deadline_s + 0.002:
             await trio.sleep_until(question.deadline_s)
             raise Unavailable("no answer in time.")
@@ -142,7 +142,7 @@ async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again(autojump_
     cluster = Cluster()
     cluster.on_proposed = lambda _: (cluster.change_to(THREE), cluster.change_to(THREE))
     with pytest.raises(OutcomeUnknown):
-        await carry_out(cast(Client, cluster), moving({"n2": "b:1"}), timeout_s=10)
+        await submit_change(cast(Client, cluster), moving({"n2": "b:1"}), timeout_s=10)
     assert len(cluster.proposals) == 1
 
 
@@ -165,7 +165,7 @@ async def test_members_gives_up_on_a_node_that_stays_behind(autojump_clock: trio
 
 CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
     "change_members": lambda client, _: client.change_members(TWO, timeout=3),
-    "carry_out": lambda client, _: carry_out(client, removing("n3"), timeout_s=3),
+    "carry_out": lambda client, _: submit_change(client, removing("n3"), timeout_s=3),
     "join_directory": lambda client, path: join_directory(client, path, "d:1", timeout_s=3),
     "wait_until_retired": lambda client, _: wait_until_retired(
         client,

@@ -8,11 +8,11 @@ from math import inf
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.metadata import begin_new_life
+from replog.apply.metadata import begin_new_timeline
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import ClientProtocol
-from replog.client.core.reads import Question, Read
+from replog.client.core.reads import AdminRequest, Read
 from replog.client.options import ClientOptions
 from replog.errors import ClusterReplaced, OutcomeUnknown
 from replog.paxos.ballot import NodeId
@@ -27,7 +27,7 @@ def restore(bench: Bench) -> None:
     assert bench.applier.begin_flush()
     bench.applier.flush()
     bench.applier.end_flush()
-    bench.slot = begin_new_life(store, b"c" * 16).applied_through
+    bench.slot = begin_new_timeline(store, b"c" * 16).applied_through
     bench.applier = Applier(Recorder(), store)
 
 
@@ -70,13 +70,13 @@ def test_whoever_waits_is_told_that_it_is_another_cluster() -> None:
     )
     conversation.connection.dial(0.0)
     conversation.on_greeted(1, 0.0)
-    heard = Question(TransferRequest(1, NodeId(2)), inf)
+    heard = AdminRequest(TransferRequest(1, NodeId(2)), inf)
     conversation.reads.ask(heard)
     conversation.take(0.0)
     conversation.on_lost(None, 0.0)
-    call, unheard = Call([b"a"], inf), Question(TransferRequest(2, NodeId(2)), inf)
+    call, unheard = Call([b"a"], inf), AdminRequest(TransferRequest(2, NodeId(2)), inf)
     reads = [Read(b"a", inf, is_stale=is_stale) for is_stale in (False, True)]
-    looking = Question(StatusRequest(3), inf)
+    looking = AdminRequest(StatusRequest(3), inf)
     conversation.session.add(call)
     for read in reads:
         conversation.reads.add(read)

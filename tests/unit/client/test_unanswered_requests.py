@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from replog.client.core.reads import Asking, Question, Read, Reads
+from replog.client.core.reads import AdminRequest, Asking, Read, Reads
 from replog.client.options import ClientOptions
 from replog.errors import ChangeRefused, OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import NodeId
@@ -24,7 +24,7 @@ def test_what_only_followers_heard_is_not_done() -> None:
     """They say that they don't lead; it waits for a node that does."""
     woken: list[object] = []
     reads = Reads(woken.append, ClientOptions(), random.Random(1))
-    question = Question(TransferRequest(1, NodeId(2)), deadline_s=1.0)
+    question = AdminRequest(TransferRequest(1, NodeId(2)), deadline_s=1.0)
     reads.ask(question)
     assert reads.take(0.0, is_accepting=True) == [question.message]
     reads.on_reply(RequestRefused(1, "not_leader", "this node does not lead"))
@@ -58,7 +58,7 @@ def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, 
     """Also after the link that it was sent over is gone; to look changes nothing."""
     woken: list[object] = []
     reads = Reads(woken.append, ClientOptions(), random.Random(1))
-    question = Question(message, deadline_s=1.0)
+    question = AdminRequest(message, deadline_s=1.0)
     reads.ask(question)
     if is_sent:
         assert reads.take(0.0, is_accepting=True) == [message]
@@ -71,7 +71,7 @@ def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, 
 def test_a_refusal_says_nothing_of_another_leader_that_was_asked_before() -> None:
     """The link to him was lost: he may have begun with it. Nor does that pass when it is asked for once more."""
     reads = Reads(lambda _asked: None, ClientOptions(), random.Random(1))
-    question = Question(ChangeMembersRequest(1, (1, 2, 3)), 9.0)
+    question = AdminRequest(ChangeMembersRequest(1, (1, 2, 3)), 9.0)
     refusal = ChangeRefused("no", code="behind")
     assert question.refused(refusal) is refusal
     reads.ask(question)
@@ -79,4 +79,6 @@ def test_a_refusal_says_nothing_of_another_leader_that_was_asked_before() -> Non
     reads.on_disconnected()
     reads.take(0.0, is_accepting=True)
     assert type(question.refused(refusal)) is OutcomeUnknown
-    assert type(Question(ChangeMembersRequest(2, (1, 2, 3)), 9.0, after=question).refused(refusal)) is OutcomeUnknown
+    assert (
+        type(AdminRequest(ChangeMembersRequest(2, (1, 2, 3)), 9.0, after=question).refused(refusal)) is OutcomeUnknown
+    )

@@ -18,7 +18,7 @@ import pytest
 import trio
 import trio.testing
 
-from replog.client.admin.requests import ask_cluster, note_safe
+from replog.client.admin.requests import ask_cluster, report_backup_progress
 from replog.client.admin.status_poll import look
 from replog.errors import ConfigError
 from replog.net.link import Link, LinkClosed, Untrusted
@@ -207,7 +207,9 @@ def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
         shutil.rmtree(shown)
 
 
-@pytest.mark.parametrize("ask", [ask_cluster, partial(note_safe, cluster_id="00"), partial(look, timeout_s=1.0)])
+@pytest.mark.parametrize(
+    "ask", [ask_cluster, partial(report_backup_progress, cluster_id="00"), partial(look, timeout_s=1.0)]
+)
 async def test_whoever_asks_many_hears_once_of_files_that_can_not_be_used(
     ask: Callable[..., Awaitable[object]], tmp_path: Path
 ) -> None:
@@ -244,7 +246,7 @@ def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificat
         here, Credentials(TlsOptions.in_folder(certificates / "n1")).context(is_server=True), is_server=True
     )
     with here, there, pytest.raises(TlsError, match="more than the limit of 64 records"):
-        node.shake_hands()
+        node.advance_handshake()
     assert node.bytes_received < 500
 
 
@@ -259,7 +261,12 @@ def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates:
         node = TlsSocket(here, talkative, is_server=True)
         context = Credentials(TlsOptions.in_folder(certificates / "ops")).context(is_server=False)
         client = TlsSocket(there, context, is_server=False)
-        assert [client.shake_hands(), node.shake_hands(), client.shake_hands(), node.shake_hands()] == [0, 0, 1, 1]
+        assert [
+            client.advance_handshake(),
+            node.advance_handshake(),
+            client.advance_handshake(),
+            node.advance_handshake(),
+        ] == [0, 0, 1, 1]
         with pytest.raises(TlsError, match="too many TLS key updates"):
             client.recv_into(memoryview(bytearray(2**18)))
 

@@ -12,7 +12,7 @@ import trio
 
 from replog.apply.metadata import Safe
 from replog.client import Client, Consistency, ask_status, ask_transfer, decode_entry
-from replog.client.admin.requests import note_safe
+from replog.client.admin.requests import report_backup_progress
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
 
 from .stage import DEADLINE_S, Stage, eventually, stage
@@ -54,13 +54,13 @@ async def test_a_backup_is_as_old_as_the_node_finds(tmp_path: Path) -> None:
         cluster_id = member.node.identity.cluster.hex()
         began_ms, in_five_years_ms = time.time_ns() // 10**6, time.time_ns() // 10**6 + 5 * 365 * 86_400_000
         for made_at_ms in (1, in_five_years_ms):
-            await note_safe([member.address], cluster_id, backup_time_ms=made_at_ms)
+            await report_backup_progress([member.address], cluster_id, backup_time_ms=made_at_ms)
             assert began_ms <= (await ask_status(member.address)).backup_time_ms < began_ms + 60_000
         member.node.driver.applier.note_safe(Safe(in_five_years_ms))
         assert (await ask_status(member.address)).backup_time_ms == 0
-        await note_safe([member.address], cluster_id, backup_time_ms=began_ms)
+        await report_backup_progress([member.address], cluster_id, backup_time_ms=began_ms)
         assert (await ask_status(member.address)).backup_time_ms >= began_ms
-        await note_safe([member.address], "00" * 16, archived_through=1)
+        await report_backup_progress([member.address], "00" * 16, archived_through=1)
         assert (await ask_status(member.address)).archived_through == 0
 
 

@@ -18,7 +18,7 @@ from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.membership import Membership
-from replog.storage.datadir.genesis import recall_genesis
+from replog.storage.datadir.genesis import copy_genesis_to_state
 from replog.storage.datadir.layout import REJOIN_FILE, format_directory, open_directory
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -124,7 +124,7 @@ async def test_a_node_without_its_state_knows_how_its_cluster_began(tmp_path: Pa
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         state = MemoryStateStore()
-        recall_genesis(cluster[1].config.data_dir, state)
+        copy_genesis_to_state(cluster[1].config.data_dir, state)
         assert Applier(Ledger(), state).genesis == cluster[1].node.applier.genesis != b""
 
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 import trio
 
-from replog.apply.compatibility import machine_terms
+from replog.apply.compatibility import compatibility_parameters
 from replog.net.link import Link, LinkClosed
 from replog.node.interface.validation import (
     DESCRIBED_MAX,
@@ -147,7 +147,7 @@ async def test_no_message_of_a_peer_ends_a_node(tmp_path: Path, message: type[ms
         await goes_on(cluster)
         await cluster[DOUBLE].crash()
         double = cluster[DOUBLE]
-        terms = machine_terms(double.config.sessions)
+        terms = compatibility_parameters(double.config.sessions)
         hello = Hello(CLUSTER, DOUBLE, double.log.identity.incarnation, terms=terms)
         for number in (1, 2):
             ended = await say_all(cluster[number], hello, Kind.PEER, said_by(message))

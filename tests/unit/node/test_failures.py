@@ -47,7 +47,7 @@ TASKS: dict[str, Callable[[Member], Any]] = {
     "turns": lambda member: setattr(member.node, "turn", broken),
     "alarm": lambda member: setattr(member.node, "_wake", broken_in("ring_forever", member.node._wake)),
     "idle clients": lambda member: setattr(member.node.driver.clients, "idle_links", broken),
-    "thrift": lambda member: setattr(member.node.driver.sending.thrifty, "_is_chosen", broken),
+    "thrift": lambda member: setattr(member.node.driver.peer_sender.thrifty, "_is_chosen", broken),
     "the log's writer": lambda member: setattr(member.log, "write", broken),
     "compaction": lambda member: setattr(member.log, "compact", broken),
     "the scrub": lambda member: setattr(member.log, "scrub", broken),

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 import replog
-from replog.paxos.option_validation import kinds_checked
+from replog.paxos.option_validation import with_type_checks
 
 CLASSES = [replog.ClientOptions, *(type(value) for value in (
     replog.ReplicaConfig(data_dir="x", members={"n1": "127.0.0.1:7101"}).paxos,
@@ -54,6 +54,6 @@ def test_a_field_of_a_kind_that_nobody_checks_is_noticed_at_once() -> None:
     """Whoever adds one says what its values are."""
     with pytest.raises(AssertionError, match="name has no kind that is checked: str"):
 
-        @attrs.frozen(field_transformer=kinds_checked)
+        @attrs.frozen(field_transformer=with_type_checks)
         class Options:
             name: str = ""

@@ -25,7 +25,7 @@ from replog.process import resources
 from replog.process.resources import (
     ADDRESS_SPACE_MIN,
     COMMAND_MEMORY_BYTES,
-    lack_of,
+    exhaustion_errno,
     lacking,
     small_limits,
     take_descriptors,
@@ -38,7 +38,7 @@ from replog.storage.lmdb.environment import DATA_FILE, READERS_FILE, begin_readi
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import records_beside
+from replog.storage.state.read_only import open_records_read_only
 from tests.unit.node.machines import Ledger
 
 MEMBERSHIP = Membership(1, (NodeId(1),))
@@ -48,22 +48,22 @@ LACKS = [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EINTR, er
 @pytest.mark.parametrize("code", LACKS)
 def test_a_lack_is_known_whoever_says_it(code: int) -> None:
     """The system with a number, LMDB in the system's words."""
-    assert lack_of(OSError(code, os.strerror(code))) == code
-    assert lack_of(lmdb.Error(f"/data/log: {os.strerror(code)}")) == code
+    assert exhaustion_errno(OSError(code, os.strerror(code))) == code
+    assert exhaustion_errno(lmdb.Error(f"/data/log: {os.strerror(code)}")) == code
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "x"), OSError(errno.ENOSPC, "x"), lmdb.CorruptedError("x"), None])
 def test_a_failed_disk_is_no_lack(error: BaseException | None) -> None:
     """Nor is a full one."""
-    assert lack_of(error) == 0
+    assert exhaustion_errno(error) == 0
     assert error is None or lacking("x", error) is None
 
 
 def test_no_thread_and_no_memory_are_lacks() -> None:
     """As the interpreter says them."""
-    assert lack_of(RuntimeError("can't start new thread")) == errno.EAGAIN
-    assert lack_of(MemoryError()) == errno.ENOMEM
-    assert lack_of(RuntimeError("something else")) == 0
+    assert exhaustion_errno(RuntimeError("can't start new thread")) == errno.EAGAIN
+    assert exhaustion_errno(MemoryError()) == errno.ENOMEM
+    assert exhaustion_errno(RuntimeError("something else")) == 0
 
 
 def broken_open(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
@@ -240,7 +240,7 @@ def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> 
     store.flush()
     store.close()
     with address_space(2**25), closing(open_directory(path)) as directory:
-        with records_beside(path / "state") as records:
+        with open_records_read_only(path / "state") as records:
             assert records.get_record(b"a") == b"1"
         directory.open_log().close()
         store = LmdbStateStore.open(path / "state")
@@ -282,7 +282,7 @@ def lacking_memory() -> None:
 def test_a_lack_in_a_write_stays_a_lack(tmp_path: Path) -> None:
     """Also where it was told as one before it came to the store; and an environment that closed itself is no damage."""
     assert isinstance(Failure().of(tmp_path, Lacking("no room")), Lacking)
-    assert lack_of(lmdb.Error("Attempt to operate on closed/deleted/dropped object.")) == errno.ENOMEM
+    assert exhaustion_errno(lmdb.Error("Attempt to operate on closed/deleted/dropped object.")) == errno.ENOMEM
 
 
 def test_the_size_of_the_stores_counts_for_the_limit_of_address_space() -> None:

@@ -26,7 +26,7 @@ from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, encode_position, has_older_format, seal
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import look_at_state, verify_state
+from replog.storage.state.read_only import inspect_state, verify_state
 from tests.system.faults.directories import adopt, unpack
 
 ARCHIVE = Path(__file__).parent / "old_directory.tar.xz"
@@ -71,7 +71,7 @@ def set_format(path: Path, version: int) -> None:
 def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: Path) -> None:
     """Only the migration of its whole directory may change it."""
     before = contents(old)
-    assert look_at_state(old / STATE_FOLDER).applied_through == 8
+    assert inspect_state(old / STATE_FOLDER).applied_through == 8
     assert verify_state(old / STATE_FOLDER)[1] == []
     with pytest.raises(StorageError, match="format 2, from the first release"):
         LmdbStateStore.open(old / STATE_FOLDER)

@@ -22,7 +22,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import Recovered
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import STATE_FOLDER, format_directory, open_directory
-from replog.storage.files.atomic import sync_folder
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.lmdb.environment import make_environment
 from replog.storage.lmdb.page_cache import FOLIO_BYTES_MAX, settle
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -86,7 +86,7 @@ def test_what_a_starting_node_finds_survives_a_power_cut(disk: PowerCut, seed: i
 def test_a_directory_that_a_node_was_started_on_stays_formatted(power_cut: PowerCut) -> None:
     """Formatting may have been killed before its last sync; whoever starts on the result makes its names durable."""
     power_cut.node.mkdir()
-    sync_folder(power_cut.mount)
+    fsync_directory(power_cut.mount)
     without_syncs(
         power_cut, lambda: format_directory(power_cut.node, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     )

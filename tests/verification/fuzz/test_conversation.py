@@ -15,7 +15,7 @@ from replog.apply.outcomes import SessionOpened
 from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import ClientProtocol
-from replog.client.core.reads import Question, Read
+from replog.client.core.reads import AdminRequest, Read
 from replog.client.options import ClientOptions
 from replog.wire.client_messages import NodeMessage, StatusRequest
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
@@ -39,7 +39,7 @@ def test_a_client_outlives_what_nodes_say(said: list[list[Any]]) -> None:
     asking = [
         *(Call([b"a", b"b"], 10.0) for _ in range(2)),
         *(Read(b"a", 10.0, is_stale=is_stale) for is_stale in (False, True)),
-        Question(StatusRequest(conversation.reads.take_id()), 10.0),
+        AdminRequest(StatusRequest(conversation.reads.take_id()), 10.0),
     ]
     for asked in asking:
         match asked:
@@ -47,7 +47,7 @@ def test_a_client_outlives_what_nodes_say(said: list[list[Any]]) -> None:
                 conversation.session.add(asked)
             case Read():
                 conversation.reads.add(asked)
-            case Question():
+            case AdminRequest():
                 conversation.reads.ask(asked)
     conversation.take(0.0)
     conversation.on_messages([SessionOpened(conversation.session.identity.key, 2)], 0.0)

@@ -130,7 +130,7 @@ MUTANTS = (
     _mutant(
         "a write is told before the disk has it",
         TURNS,
-        "            case Group() | Floor() | Abstention():\n                try:\n",
-        "            case Group() | Floor() | Abstention():\n                self._tell(work)\n                try:\n",
+        "            case Group() | InstallFloor() | Abstention():\n                try:\n",
+        "            case Group() | InstallFloor() | Abstention():\n                self._tell(work)\n                try:\n",
     ),
 )

@@ -201,8 +201,8 @@ MUTANTS = (
             ),
             Change(
                 "storage/datadir/rejoin.py",
-                "from replog.storage.files.atomic import sync_folder, write_durably\n",
-                "from replog.storage.files.atomic import sync_folder, write_durably\n"
+                "from replog.storage.files.atomic import fsync_directory, write_durably\n",
+                "from replog.storage.files.atomic import fsync_directory, write_durably\n"
                 "from replog.storage.lmdb.environment import open_environment\n",
             ),
         ),

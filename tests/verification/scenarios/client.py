@@ -9,7 +9,7 @@ from collections.abc import Callable
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import Commands, session_key
 from replog.client.call import Call
-from replog.client.core.reads import Asked, Read, Reads
+from replog.client.core.reads import PendingRequest, Read, Reads
 from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
 from replog.errors import CommandFailed
@@ -181,7 +181,7 @@ class StageClient:
             payloads = b" ".join(call.payloads).decode()
             self._say(f"gives up {payloads}: {type(call.error).__name__}")
 
-    def _on_read(self, read: Asked) -> None:
+    def _on_read(self, read: PendingRequest) -> None:
         assert isinstance(read, Read)
         assert read.answer is not None
         self.answer = read.answer.reply

@@ -18,7 +18,7 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.resources import lacking
-from replog.storage.files.atomic import open_anew, sync_folder
+from replog.storage.files.atomic import create_private_file, fsync_directory
 from replog.storage.files.preallocation import NO_SPACE, write_zeros
 from replog.storage.lmdb.page_cache import settle
 from replog.storage.log.interface import Identity
@@ -51,7 +51,7 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
     ring = Ring(secrets.token_bytes(16), size_bytes)
     partial = path.with_name(f"{path.name}.partial")
     try:
-        descriptor = open_anew(partial)
+        descriptor = create_private_file(partial)
         try:
             write_zeros(descriptor, 0, ring.blocks * BLOCK_BYTES)
             _write_whole(descriptor, encode_header(ring, owner), 0)
@@ -59,7 +59,7 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
         finally:
             os.close(descriptor)
         partial.rename(path)
-        sync_folder(path.parent)
+        fsync_directory(path.parent)
     except OSError as error:
         if error.errno in NO_SPACE:
             partial.unlink(missing_ok=True)

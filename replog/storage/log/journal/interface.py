@@ -18,7 +18,7 @@ from replog.storage.log.records import JournalMark, Position
 from .format import Ring
 
 
-class LogBehind(DurableLog, Protocol):
+class BackingLog(DurableLog, Protocol):
     """The log store behind a journal. Each transaction records how much of the journal it includes."""
 
     failure: Failure

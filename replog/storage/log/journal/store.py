@@ -34,7 +34,7 @@ from replog.storage.log.records import NO_JOURNAL, REPAIR, JournalMark
 
 from .file import Journal
 from .format import Ring, decode_body, encode_body
-from .interface import JournalFile, LogBehind
+from .interface import BackingLog, JournalFile
 from .recovery import OpenedJournal, open_journal
 
 
@@ -90,7 +90,7 @@ class JournaledLogStore:
 
     def __init__(
         self,
-        log: LogBehind,
+        log: BackingLog,
         file: JournalFile,
         *,
         is_wanted: bool,

@@ -42,7 +42,7 @@ def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) ->
     call = Call((b"a",), 1.0)
     client = _asking(ClientOptions(), call)
     if is_cancelled:
-        client.session.forsake(call)
+        client.session.abandon_call(call)
     else:
         client.end_overdue(2.0)
         assert isinstance(call.error, OutcomeUnknown)
@@ -64,11 +64,11 @@ def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
     """A client whose other callers give up one after the other has its reads answered all the same."""
     first, second = Call((b"a",), 9.0), Call((b"b",), 9.0)
     client = _asking(ClientOptions(), first)
-    client.session.forsake(first)
+    client.session.abandon_call(first)
     client.read(Read(b"was a done?", 9.0, is_stale=False))
     client.session.add(second)
     client.take(1.0)
-    client.session.forsake(second)
+    client.session.abandon_call(second)
     client.read(Read(b"was b done?", 9.0, is_stale=False))
     client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 2.0)
     assert [message.requests for message in client.take(2.0) if isinstance(message, Query)] == [[b"was a done?"]]
@@ -79,7 +79,7 @@ def test_a_call_that_is_over_holds_back_nothing() -> None:
     call = Call((b"a",), 9.0)
     client = _asking(ClientOptions(), call)
     client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 1.0)
-    client.session.forsake(call)
+    client.session.abandon_call(call)
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     assert len(client.take(1.0)) == 1
 
@@ -102,7 +102,7 @@ def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
     client = _asking(ClientOptions(), call)
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     client.take(0.0)
-    client.session.forsake(call)
+    client.session.abandon_call(call)
     client.read(Read(b"was it done?", 9.0, is_stale=False))
     client.on_lost(None, 1.0)
     client.connection.rest()

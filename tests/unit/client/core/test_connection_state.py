@@ -335,7 +335,7 @@ def test_a_read_that_nobody_waits_for_is_dropped(reads: Reads) -> None:
     read = Read(b"b", 10.0, is_stale=False)
     reads.add(read)
     read.leave()
-    reads.forsake()
+    reads.abandon_call()
     reads.end_overdue(0.0, lambda: "")
     (query,) = asked(reads, 0.0)
     assert query.requests == [b"a"]

@@ -113,7 +113,7 @@ class Story:
                 bench.order(self.limbo.pop(argument % len(self.limbo)))
                 bench.answers = type(bench.answers)(answers)  # nobody is connected where it was sent
             case "abandon" if self.calls:
-                bench.session.forsake(self.calls[argument % len(self.calls)])
+                bench.session.abandon_call(self.calls[argument % len(self.calls)])
             case "ask":
                 self._ask()
             case "idle":

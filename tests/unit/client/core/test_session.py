@@ -420,7 +420,7 @@ def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: Bench) -> None
 def test_an_abandoned_call_is_not_kept_while_nobody_can_be_reached(opened: Bench) -> None:
     """However long that lasts, it takes no memory, and nobody is looked for on its behalf."""
     opened.session.on_disconnected()
-    opened.session.forsake(opened.call(b"a"))
+    opened.session.abandon_call(opened.call(b"a"))
     opened.session.end_overdue(0.0)
     assert not opened.session.has_work
 
@@ -870,7 +870,7 @@ def test_what_nobody_waits_for_takes_no_place(opened: Bench) -> None:
     """Callers that gave up without being sent do not fill the queue."""
     opened.session.on_disconnected()
     for _ in range(4):
-        opened.session.forsake(opened.call(*[b""] * (OPTIONS.waiting_commands_max // 4)))
+        opened.session.abandon_call(opened.call(*[b""] * (OPTIONS.waiting_commands_max // 4)))
     call = opened.call(b"a")
     opened.session.on_connected(NODE)
     opened.run()

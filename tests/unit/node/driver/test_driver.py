@@ -308,7 +308,7 @@ def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
     while not leader.driver.applier.is_inside_slot:
         leader.turn()
     cluster.settle()
-    assert leader.driver.replica.standing.applied_through == leader.driver.applied_through
+    assert leader.driver.replica.local_state.applied_through == leader.driver.applied_through
 
 
 def test_a_piece_that_lies_far_ahead_is_gone_for_until_it_is_there() -> None:

@@ -21,7 +21,7 @@ from replog.node.interface.events import Event, PeerOpened, Remembered
 from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.watermark import NO_MEMORY, Watermark
+from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
@@ -104,7 +104,9 @@ def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since
     cluster.settle()
     once = driver.replica.memory
     following.on_opened(PeerOpened(leader.number, once), 1.0)
-    following.on_opened(PeerOpened(leader.number, NO_MEMORY), 2.0)  # it was started again, before anybody answered
+    following.on_opened(
+        PeerOpened(leader.number, EMPTY_WATERMARK), 2.0
+    )  # it was started again, before anybody answered
     assert following.suspected_rollbacks
     with pytest.raises(SetBack, match="its log went to slot"):
         following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
@@ -196,7 +198,7 @@ async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> N
     async with stage(tmp_path, count=1) as cluster:
         node = (await cluster.leader()).node
         assert not node.status().is_doubted
-        node.put_at_once(PeerOpened(NodeId(9), more_than(node.driver)))
+        node.put_and_run_turn(PeerOpened(NodeId(9), more_than(node.driver)))
         status = node.status()
         assert (status.is_doubted, status.is_voting, status.role) == (True, False, "follower")
 

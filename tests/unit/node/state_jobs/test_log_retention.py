@@ -61,5 +61,5 @@ def test_the_log_waits_for_nobody_who_is_gone(peer: Peer, catching_up: LogRetent
 
 def test_who_has_to_begin_anew_keeps_nothing(peer: Peer, catching_up: LogRetention) -> None:
     """The log was nearly full, and is gone above what the node has."""
-    catching_up._replica.standing.compacted_through = Slot(51)
+    catching_up._replica.local_state.compacted_through = Slot(51)
     assert catching_up.held_through(NEWEST, 0.0) == NEWEST

@@ -12,7 +12,7 @@ import trio
 from replog.net.link import Link
 from replog.node.transport.connection_limits import ConnectionLimiter, ConnectionLimits, compute_connection_limits
 from replog.wire.client_messages import Status, StatusRequest
-from replog.wire.codec import VISITOR_NAME, Hello, Kind, encode_frame
+from replog.wire.codec import ONE_SHOT_CLIENT_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
 from tests.unit.node.stage import eventually, stage
 
@@ -146,7 +146,7 @@ async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path
         refused, welcome = await say_hello(leader, Hello(b"", 0, b"", "too many"))
         assert welcome.refusal == "all 3 client connections are in use; try another node, or later"
         assert await is_dropped(refused)
-        visitor, welcome = await say_hello(leader, Hello(b"", 0, b"", VISITOR_NAME))
+        visitor, welcome = await say_hello(leader, Hello(b"", 0, b"", ONE_SHOT_CLIENT_NAME))
         assert not welcome.refusal
         visitor.write(encode_frame(Kind.CLIENT, [StatusRequest(7)]))
         (answer,) = await said(visitor)

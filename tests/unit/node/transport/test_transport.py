@@ -14,7 +14,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility import APPLY_VERSION, machine_terms
+from replog.apply.compatibility import APPLY_VERSION, compatibility_parameters
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key
@@ -313,7 +313,7 @@ async def test_a_frame_that_has_come_waits_for_room(tmp_path: Path, monkeypatch:
 # --- peers ---
 
 
-TERMS = machine_terms(SessionOptions())
+TERMS = compatibility_parameters(SessionOptions())
 
 
 def hello_of(member: Member, **changes: object) -> Hello:
@@ -332,7 +332,10 @@ def hello_of(member: Member, **changes: object) -> Hello:
         ({"incarnation": b"another life...."}, "n2 has another incarnation"),
         ({"sought": 4}, "n1 answers at the address of n4"),
         ({"node": 0, "cluster": b"another cluster!"}, "then create a new client"),
-        ({"terms": machine_terms(SessionOptions(sessions_max=7))}, "[sessions] sessions_max: 10000 here, 7 there"),
+        (
+            {"terms": compatibility_parameters(SessionOptions(sessions_max=7))},
+            "[sessions] sessions_max: 10000 here, 7 there",
+        ),
         ({"terms": (*TERMS[:2], ("Python", "cpython-399"), *TERMS[3:])}, "here, cpython-399 there"),
         ({"terms": ()}, f"the replicated machine's version: {APPLY_VERSION} here, unknown there"),
         ({"terms": (*TERMS, ("something new", "1"))}, "something new: unknown here, 1 there"),

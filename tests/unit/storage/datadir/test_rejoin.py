@@ -16,7 +16,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP
-from replog.storage.datadir.genesis import noted_genesis
+from replog.storage.datadir.genesis import read_genesis_file
 from replog.storage.datadir.layout import ORIGIN_FILE, STATE_FOLDER, format_directory, open_directory
 from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.state.interface import BARE_KEY
@@ -84,7 +84,7 @@ def test_it_has_the_state_and_none_of_the_promises(directory: Path) -> None:
     recovered = log.recover()
     assert (log.identity.node, recovered.promise.round, recovered.accepted) == (N4, 0, ())
     assert (recovered.membership, recovered.damaged_reason) == (SINCE, "")
-    assert noted_genesis(directory) == b"first batch"
+    assert read_genesis_file(directory) == b"first batch"
     log.close()
     state = LmdbStateStore.open(found.state_path)
     assert (state.get(b"key"), state.durable_through) == (b"value", 1)

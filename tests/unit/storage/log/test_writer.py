@@ -150,7 +150,7 @@ def test_an_idle_writer_of_a_fast_disk_writes_on_the_callers_thread(log: GatedLo
     owner.wait_until(lambda: owner.durable == [1])
     written = False
     while not written:  # the thread may still be on its way to its next job
-        written = owner.writer.write_here(accept(2), is_fast_below_s=10.0)
+        written = owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     assert log.calls == [("write", 1), ("write", 1)]
     assert owner.durable == [1]
     assert owner.writer.statistics().commits == 2
@@ -162,7 +162,7 @@ def test_a_write_on_the_callers_thread_that_hangs_is_told_by_the_writers(log: Ga
     owner = Owner(log, on_stalled=stalls.append, stall_s=0.02)
     owner.writer.start()
     written = list[bool]()
-    caller = threading.Thread(target=lambda: written.append(owner.writer.write_here(accept(1), is_fast_below_s=10.0)))
+    caller = threading.Thread(target=lambda: written.append(owner.writer.write_inline(accept(1), is_fast_below_s=10.0)))
     log.gate.clear()
     caller.start()
     owner.wait_until(lambda: bool(stalls))
@@ -182,12 +182,12 @@ def test_a_busy_writer_a_slow_disk_and_a_full_one_leave_the_write_to_the_thread(
     log.gate.clear()
     owner.writer.submit(1, accept(1))
     assert log.arrived.wait(WAIT_S)
-    assert not owner.writer.write_here(accept(2), is_fast_below_s=10.0)
+    assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     log.gate.set()
     owner.wait_until(lambda: owner.durable == [1])
-    assert not owner.writer.write_here(accept(2), is_fast_below_s=0.0)
+    assert not owner.writer.write_inline(accept(2), is_fast_below_s=0.0)
     log.is_full = True
-    assert not owner.writer.write_here(accept(2), is_fast_below_s=10.0)
+    assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     assert log.calls == [("write", 1)]
 
 
@@ -336,7 +336,7 @@ def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owne
 def test_a_write_on_the_callers_thread_starts_the_time_to_the_checkpoint(log: GatedLog, owner: Owner) -> None:
     """The thread sleeps meanwhile, and has to be told."""
     log.due_in_s = 0.01
-    owner.wait_until(lambda: owner.writer.write_here(accept(1), is_fast_below_s=10.0))
+    owner.wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
     owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
 
 
@@ -346,7 +346,7 @@ def test_nothing_is_written_on_the_callers_thread_while_a_checkpoint_is_under_wa
     log.before_checkpoint = log.gate.clear
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: not log.gate.is_set())
-    assert not owner.writer.write_here(accept(2), is_fast_below_s=10.0)
+    assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     log.gate.set()
     owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
     assert [call for call, _number in log.calls] == ["write", "checkpoint"]

@@ -22,7 +22,7 @@ from replog.storage.lmdb.read_only import pinned
 from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, read_genesis, records_beside, verify_state
+from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, open_records_read_only, read_genesis, verify_state
 from replog.storage.state.rows import DATA, RECORDS, is_sound, seal
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 
@@ -292,6 +292,6 @@ def test_a_damaged_page_on_the_way_to_a_record_is_no_error_of_lmdb(path: Path, d
         at = page * PAGE_BYTES + damage[0]
         file.write_bytes(whole[:at] + damage[1] + whole[at + len(damage[1]) :])
         told.add(read_genesis(path))
-        with suppress(StorageError), records_beside(path) as records:
+        with suppress(StorageError), open_records_read_only(path) as records:
             records.get_record(b"session/00000250")
     assert told == {b"first batch", b""}

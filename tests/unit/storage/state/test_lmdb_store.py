@@ -22,9 +22,9 @@ import pytest
 
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.paxos.ballot import Slot
-from replog.storage.lmdb.environment import locked_directory, put_in_place
+from replog.storage.lmdb.environment import locked_directory, replace_data_file
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.read_only import snapshot_beside
+from replog.storage.state.read_only import open_snapshot_read_only
 from tests.unit.storage.log.test_space import small_disk
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 from tests.unit.storage.state_writer import Acknowledged, check
@@ -653,7 +653,7 @@ def test_a_snapshot_beside_its_owner_has_the_same_bytes(path: Path) -> None:
     with reader_beside(path) as child:
         fill(store, 5000, 2)
         assert child.communicate("\n")[0].split() == [own.name.hex(), "1", digest]
-    with pytest.raises(StorageError, match="from another one"), snapshot_beside(path):
+    with pytest.raises(StorageError, match="from another one"), open_snapshot_read_only(path):
         pass
     store.close()
 
@@ -764,7 +764,7 @@ def test_nobody_begins_to_look_while_a_state_is_put_in_place(
     is_in_place, tables = threading.Event(), list[str]()
 
     def look() -> None:
-        with snapshot_beside(path):
+        with open_snapshot_read_only(path):
             is_in_place.wait()
             open_files = [os.readlink(link) for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
             tables.extend(name for name in open_files if "lock.mdb" in name)
@@ -778,7 +778,7 @@ def test_nobody_begins_to_look_while_a_state_is_put_in_place(
         looking.join(0.2)
 
     monkeypatch.setattr(os, "replace", replace_slowly)
-    put_in_place(tmp_path / "new/data.mdb", path / "data.mdb")
+    replace_data_file(tmp_path / "new/data.mdb", path / "data.mdb")
     is_in_place.set()
     looking.join()
     assert tables == [str(path / "lock.mdb")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from bench.intervals import CONFIDENCE, Ratio
-from replog.cli_kit import new_table, print_table
+from replog.cli_kit import new_table, print_line, print_table
 
 from .tables import number
 
@@ -24,8 +24,8 @@ def print_ratios(title: str, headings: Sequence[str], rows: Sequence[RatioRow]) 
             cells = [""] * len(names) if index else names
             table.add_row(*cells, metric, number(ratio.value, 3), interval, describe(ratio))
     print_table(table)
-    print("Higher is better for throughput. Lower is better for latency and CPU.")
-    print(f"Between equal systems, about 1 ratio in {1 / (1 - CONFIDENCE):.0f} says yes by chance.")
+    print_line("Higher is better for throughput. Lower is better for latency and CPU.")
+    print_line(f"Between equal systems, about 1 ratio in {1 / (1 - CONFIDENCE):.0f} says yes by chance.")
 
 
 def describe(ratio: Ratio) -> str:
@@ -42,4 +42,4 @@ def print_background(cores: Mapping[str, float]) -> None:
     """Print how much CPU each cluster took from the slices of the others."""
     if cores:
         shares = ", ".join(f"{name} {share * 100:.1f} %" for name, share in sorted(cores.items()))
-        print(f"Share of a core used during the others' slices: {shares}.")
+        print_line(f"Share of a core used during the others' slices: {shares}.")

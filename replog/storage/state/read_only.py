@@ -149,7 +149,7 @@ class ReadOnlyRecords:
 
 @contextmanager
 def open_records_read_only(path: Path) -> Iterator[ReadOnlyRecords]:
-    """Open the applier's records of the state in ``path`` read-only. Raises the errors of ``open_snapshot_read_only``."""
+    """Open the applier's records of the state in ``path`` read-only. Raises as ``open_snapshot_read_only``."""
     try:
         with pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
             yield ReadOnlyRecords(path, read)

@@ -1,6 +1,6 @@
 """Small one-node datasets that a release wrote, stored in the repository for ``make test``.
 
-``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs the git history.
+``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """
 
 from __future__ import annotations

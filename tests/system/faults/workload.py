@@ -1,4 +1,4 @@
-"""A small process that uses a directory as a node's threads do: ``python -m tests.system.faults.workload DIR SAID SLOTS ...``.
+"""Use a directory as a node's threads do: ``python -m tests.system.faults.workload DIR SAID SLOTS ...``.
 
 ``--journal``: the log is written through a small journal; ``--killed``: it ends without a clean stop.
 

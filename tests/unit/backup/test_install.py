@@ -129,7 +129,7 @@ def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
 ) -> None:
     """One that was begun anew has the same id; the state of the other would wipe what was acknowledged since."""
     directory = logged(quick_path / "n3", commands=commands, later_ms=later_s * SECOND_MS)
-    with pytest.raises(Refused, match="differs from .* at slot"):
+    with pytest.raises(Refused, match=r"differs from .* at slot"):
         install_backup(backup, directory)
     assert not (directory / "state").exists()
 
@@ -139,7 +139,7 @@ def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None
     life = lived(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
     save(life, quick_path / "other.backup")
     life.store.close()
-    with pytest.raises(Refused, match="differs from .* at slot"):
+    with pytest.raises(Refused, match=r"differs from .* at slot"):
         install_backup(quick_path / "other.backup", logged(quick_path / "n3"))
 
 
@@ -157,7 +157,7 @@ def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
     life.store.close()
     with log_of(directory) as log:
         log.install_floor(Slot(2), ALONE)
-    with pytest.raises(Refused, match="differs from .* at slot" if is_told else "Start the node"):
+    with pytest.raises(Refused, match=r"differs from .* at slot" if is_told else "Start the node"):
         install_backup(backup, directory)
 
 
@@ -175,7 +175,7 @@ def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
     if is_its_own:
         assert install_backup(backup, directory).slot == 4
         return
-    with pytest.raises(Refused, match="differs from .* at slot"):
+    with pytest.raises(Refused, match=r"differs from .* at slot"):
         install_backup(backup, directory)
 
 

@@ -29,13 +29,13 @@ WRONG = ("1", b"1", [], {}, object(), 1j, type)
 def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any]) -> None:
     """TypeError, and the field first; a truth is no number, and nothing stands for "none" but where it may."""
     for value in WRONG:
-        with pytest.raises(TypeError, match=f"^{field.name} (must be|is) "):
+        with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: value})
     if not isinstance(field.default, bool):
-        with pytest.raises(TypeError, match=f"^{field.name} (must be|is) "):
+        with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: True})
     if field.default is not None:
-        with pytest.raises(TypeError, match=f"^{field.name} (must be|is) "):
+        with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: None})
     assert getattr(kind(**{field.name: field.default}), field.name) == field.default
 

@@ -1,4 +1,4 @@
-"""``python -m tests.verification.model``: every instance of the model, small and large, with what TLC says of it; some minutes."""
+"""``python -m tests.verification.model``: check every instance of the model with TLC. Takes some minutes."""
 
 from __future__ import annotations
 

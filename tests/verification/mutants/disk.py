@@ -131,6 +131,7 @@ MUTANTS = (
         "a write is told before the disk has it",
         TURNS,
         "            case Group() | InstallFloor() | Abstention():\n                try:\n",
-        "            case Group() | InstallFloor() | Abstention():\n                self._tell(work)\n                try:\n",
+        "            case Group() | InstallFloor() | Abstention():\n"
+        "                self._tell(work)\n                try:\n",
     ),
 )

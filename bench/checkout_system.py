@@ -59,7 +59,10 @@ class Checkout(System):
         with started(command, log_path=folder / "host.log", has_pipes=True, environment=environment) as child:
             description = json.loads(await child.read_line(_START_S_MAX))
             if Path(description["replog"]).parent != self.root:
-                raise ChildFailed(f"{self.root}: another replog was imported, the one in {description['replog']}")
+                raise ChildFailed(
+                    f"cannot measure the checkout {self.root}: "
+                    f"its cluster imported another replog package, from {description['replog']}"
+                )
             yield _CheckoutCluster(self.name, description, folder, environment)
 
 

@@ -113,5 +113,5 @@ def _note_failure(text: str, failures: list[str]) -> None:
 
 def _checked(measurement: Measurement) -> Measurement:
     if not measurement.operations:
-        raise ChildFailed(f"no operation was answered within {measurement.seconds:.1f} s")
+        raise ChildFailed(f"no operation was answered by the cluster during the {measurement.seconds:.1f} s of load")
     return measurement

@@ -62,7 +62,7 @@ class Cluster(abc.ABC):
 
         A system with ``needs_fresh_cluster`` does not need one, because ``measure`` runs each of its slices.
         """
-        raise BenchError(f"{type(self).__name__} has no load generator that runs in slices.")
+        raise BenchError(f"{type(self).__name__} has no load generator that supports interleaved runs (--slices).")
 
     def kill(self, server: str) -> None:
         """Kill a server with SIGKILL, which closes its sockets."""

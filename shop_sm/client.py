@@ -342,13 +342,13 @@ def decoded(decode: Callable[[bytes], Kind], data: bytes) -> Kind:
 def expect(result: SingleResult, kind: type[Kind]) -> Kind | Refusal:
     if isinstance(result, kind | Refusal):
         return result
-    raise UnexpectedAnswer(f"expected {kind.__name__} or a refusal, but got {result}")
+    raise UnexpectedAnswer(f"expected {kind.__name__} or a refusal as the command's result, but got {result}")
 
 
 def found(answer: Answer, kind: type[Kind]) -> Kind | NotFound:
     if isinstance(answer, kind | NotFound):
         return answer
-    raise UnexpectedAnswer(f"expected {kind.__name__}, but got {answer}")
+    raise UnexpectedAnswer(f"expected {kind.__name__} as the answer to the query, but got {answer}")
 
 
 def page(answer: Answer, kind: type[Kind]) -> Kind:
@@ -356,4 +356,4 @@ def page(answer: Answer, kind: type[Kind]) -> Kind:
         raise ValueError(str(answer))
     if isinstance(answer, kind):
         return answer
-    raise UnexpectedAnswer(f"expected {kind.__name__}, but got {answer}")
+    raise UnexpectedAnswer(f"expected {kind.__name__} as the answer to the query, but got {answer}")

@@ -348,7 +348,7 @@ def encode_command(command: Command) -> bytes:
     try:
         return _encoder.encode(command)
     except OverflowError:
-        raise ValueError("a number of the command does not fit into 64 bits") from None
+        raise ValueError("cannot encode the command: one of its integers does not fit into 64 bits") from None
 
 
 def decode_command(payload: bytes) -> Command:

@@ -115,7 +115,7 @@ async def _measure_all(
                     found[kind].append(row)
     rows = [_median(kind, found[kind]) for kind in _KINDS if kind in found]
     if len(rows) < _ROWS_MIN:
-        raise ChildFailed(f"{len(rows)} of {len(_KINDS)} loads gave a result, but the cost model needs {_ROWS_MIN}.")
+        raise ChildFailed(f"only {len(rows)} of {len(_KINDS)} loads gave a result; the cost model needs {_ROWS_MIN}.")
     return rows
 
 
@@ -141,11 +141,13 @@ async def _measure(
 
     measured = await cluster.measure(plan, during=sample_twice)
     if len(counted) < _SAMPLES:
-        raise ChildFailed("the leader did not answer twice within the window; give more --seconds.")
+        raise ChildFailed("the measurement ended before the leader's counters were read twice; give more --seconds.")
     first, last = counted
     commands = last["commands_applied"] - first["commands_applied"]
     if commands <= 0 or not measured.operations:
-        raise ChildFailed("no command was counted, or the leader changed; give more --seconds.")
+        raise ChildFailed(
+            "no command was counted during the measurement: none completed, or the leader changed; give more --seconds."
+        )
     return {
         "commands_a_slot": commands / max(1, last["records"] - first["records"]),
         "commands_a_frame": commands / max(1, last["submissions"] - first["submissions"]),

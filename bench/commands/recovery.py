@@ -164,7 +164,10 @@ async def _wait_until_compacted(cluster: replog.LocalCluster, leader: str) -> No
             if status.compacted_through >= status.applied_through - _SMALL_TAIL - 1:
                 return
             await trio.sleep(0.05)
-    raise BenchError(f"the log was not compacted within {_COMPACTED_S_MAX:.0f} s, so no state would be fetched.")
+    raise BenchError(
+        f"cannot measure a snapshot transfer: the leader's log was not compacted within {_COMPACTED_S_MAX:.0f} s, "
+        "so the follower would catch up from the log instead."
+    )
 
 
 async def _time_return(

@@ -87,7 +87,7 @@ def caller(client: replog.Client, plan: LoadPlan, number: int) -> Call:
             return _read(client, plan)
         case "mixed":
             return _mixed(client, plan, rng)
-    raise ValueError(f"no such work: {plan.work}")
+    raise ValueError(f"unknown workload type: {plan.work}")
 
 
 @functools.cache

@@ -48,7 +48,10 @@ class PySyncObjCluster(Cluster):
                     if name not in (self._loading, without) and child.is_running and await _is_leading(child):
                         return name
                 if self._loading:
-                    raise ChildFailed(f"PySyncObj: only {self._loading}, which generates the load, can be the leader")
+                    raise ChildFailed(
+                        f"PySyncObj: cannot find the leader: {self._loading} generates the load and cannot be polled, "
+                        "and no other node reports that it is the leader"
+                    )
                 await trio.sleep(0.1)
         raise ChildFailed(f"PySyncObj: no leader was elected within {_START_S_MAX:.0f} s")
 

@@ -92,7 +92,7 @@ class RabbitCluster(Cluster):
                     member.child.check_running()
                 await trio.sleep(0.3)
             return
-        raise ChildFailed(f"RabbitMQ: its {nodes} nodes are not up after {_START_S_MAX:.0f} s")
+        raise ChildFailed(f"RabbitMQ: the cluster did not reach {nodes} running nodes within {_START_S_MAX:.0f} s")
 
     async def _ask(self, question: str, member: _Node) -> str:
         self._questions += 1

@@ -103,7 +103,10 @@ def read_result(path: Path) -> dict[str, Any]:
     if not isinstance(content, dict):
         raise BenchError(f"{path} is not a result file: it must contain a JSON object.")
     if content.get("schema") != SCHEMA:
-        raise BenchError(f"{path} has schema {content.get('schema')}, this version reads {SCHEMA}; measure again.")
+        raise BenchError(
+            f"the result file {path} has schema {content.get('schema')}, "
+            f"but this version reads only schema {SCHEMA}; measure again."
+        )
     if lacking := [name for name, kind in _FORM.items() if not isinstance(content.get(name), kind)]:
         raise BenchError(f"{path} is an incomplete result file: it lacks {', '.join(lacking)}.")
     return content

@@ -50,7 +50,9 @@ async def _replog(*words: object) -> dict[str, Any]:
     command = python_command("replog", *map(str, words), "--json")
     done = await trio.run_process(command, capture_stdout=True, check=False)
     if done.returncode:
-        raise ChildFailed(f"{' '.join(command[3:6])} ended with {done.returncode}: {done.stdout.decode()[-500:]}")
+        raise ChildFailed(
+            f"`replog {' '.join(command[3:6])}` ended with exit code {done.returncode}: {done.stdout.decode()[-500:]}"
+        )
     fields: dict[str, Any] = json.loads(done.stdout)
     return fields
 

@@ -116,7 +116,9 @@ async def strike(
 def _check(found: FailoverTrial) -> None:
     """Raise ``ChildFailed`` if the measured gap cannot be attributed to the injected fault."""
     if found.struck_at_s > FAULT_DELAY_S + _LATE_S_MAX:
-        raise ChildFailed(f"the fault was injected {found.struck_at_s - FAULT_DELAY_S:.1f} s late")
+        raise ChildFailed(
+            f"the fault was injected {found.struck_at_s - FAULT_DELAY_S:.1f} s late, so the failover trial is invalid"
+        )
     at = int(found.struck_at_s / STEP_S)
     if not sum(found.measurement.answers_per_10_ms[at // 2 : at]):
         raise ChildFailed("no request completed shortly before the fault, so the trial is invalid")

@@ -213,6 +213,9 @@ def replacement_row(found: Replacement, measured: Measurement, orders: int) -> d
 def rate(measured: Measurement, first_s: float, last_s: float) -> float:
     """Return the replies per second between two times. Raise ``BenchError`` if the measurement ended earlier."""
     if last_s > measured.seconds:
-        raise BenchError(f"the window closed after {measured.seconds:.0f} of {last_s:.0f} s; give more --seconds.")
+        raise BenchError(
+            f"the load ended after {measured.seconds:.0f} s, but the operation being measured lasted until "
+            f"{last_s:.0f} s; give more --seconds."
+        )
     steps = measured.answers_per_10_ms[int(first_s * 100) : int(last_s * 100)]
     return sum(steps) / (len(steps) / 100) if steps else 0.0

@@ -57,7 +57,9 @@ async def fill_sessions(endpoints: Sequence[str], count: int, log_path: Path) ->
         with log_path.open("ab") as log_file:
             done = await trio.run_process(command, stdout=log_file, stderr=subprocess.STDOUT, check=False)
         if done.returncode:
-            raise ChildFailed(f"opening sessions ended with exit code {done.returncode}; see {log_path}")
+            raise ChildFailed(
+                f"the process that opens client sessions ended with exit code {done.returncode}; see {log_path}"
+            )
 
 
 async def open_sessions_and_die(endpoints: Sequence[str], count: int) -> None:

@@ -171,7 +171,7 @@ def place_order(
 def parse_lines(texts: Sequence[str]) -> list[tuple[str, int]]:
     """Parse ``sku=quantity`` arguments. Raises ``ConfigError`` if there are none or one is malformed."""
     if not texts:
-        raise ConfigError("no product is named; write each as sku=quantity, like tea-250=2")
+        raise ConfigError("the arguments name no products; write each as sku=quantity, like tea-250=2")
     return [parse_line(text) for text in texts]
 
 

@@ -142,7 +142,9 @@ class Loader:
         first = max(0, low - WINDOW)
         if first and other:
             name = self._import.name
-            raise ConfigError(f"{other} is an order of another file called {name}; pass a different --name")
+            raise ConfigError(
+                f"cannot resume the import: {other} is an order of another file called {name}; pass a different --name"
+            )
         return first
 
     async def run_all(self, work: Iterable[tuple[str, Sequence[SingleCommand]]]) -> None:

@@ -198,7 +198,7 @@ async def show_picture(request: Request) -> Response:
 
 def events_endpoint(service: Service, feed: Feed) -> Answers:
     async def events(request: Request) -> Response:
-        """Stream the events after ``after`` or ``Shutdown-Event-ID`` as server-sent events. Merchants only."""
+        """Stream the events after ``after`` or ``Last-Event-ID`` as server-sent events. Merchants only."""
         kind, _, token = request.headers.get("authorization", "").partition(" ")
 
         async def may_listen() -> bool:

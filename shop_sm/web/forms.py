@@ -19,7 +19,7 @@ PERCENT = re.compile(r"([0-9]{1,3})(?:\.([0-9]{1,4}))?")
 def parse_product_name(text: str) -> str:
     """Return a product name unchanged. Raises ``Problem`` if it has no visible characters."""
     if not normalize_name(text):
-        raise Problem(422, "InvalidField", "Write a name that customers can see.")
+        raise Problem(422, "InvalidField", "The product name is blank. Write a name that customers can see.")
     return text
 
 

@@ -253,7 +253,7 @@ def parse_query(raw: bytes, kind: type[msgspec.Struct]) -> msgspec.Struct:
     if unknown:
         raise Problem(422, "UnknownParameter", f"There is no parameter {sorted(unknown)[0][:64]!r} here.")
     if any(len(values) > 1 for values in pairs.values()):
-        raise Problem(422, "RepeatedParameter", "Give each parameter once.")
+        raise Problem(422, "RepeatedParameter", "A query parameter is repeated. Give each parameter once.")
     return msgspec.convert({name: values[0] for name, values in pairs.items()}, kind, strict=False)
 
 

@@ -127,9 +127,9 @@ class Authenticator:
         check_lengths(name, password)
         name = normalize_name(name)
         if not name:
-            raise Problem(422, "InvalidField", "Write a name that others can see.")
+            raise Problem(422, "InvalidField", "The name is blank. Write a name that others can see.")
         if len(password) < PASSWORD_CHARS_MIN:
-            raise Problem(422, "WeakPassword", f"A password has at least {PASSWORD_CHARS_MIN} characters.")
+            raise Problem(422, "WeakPassword", f"A password must have at least {PASSWORD_CHARS_MIN} characters.")
         password_hash = await self._hash(normalize_text(password))
         command = SignUp(f"c-{secrets.token_hex(8)}", name, password_hash)
         result = await self._shop.run(command, within_s=WITHIN_S)
@@ -238,7 +238,7 @@ def check_lengths(name: str, password: str) -> None:
     """Raise ``Problem`` for an overlong name or password. Call it first: normalising 60,000 accents takes seconds."""
     for field, text, chars_max in (("name", name, NAME_BYTES_MAX), ("password", password, PASSWORD_CHARS_MAX)):
         if len(text) > chars_max:
-            raise Problem(422, "InvalidField", f"A {field} has at most {chars_max} characters.")
+            raise Problem(422, "InvalidField", f"Too long. A {field} has at most {chars_max} characters.")
 
 
 def user_of(login: LoginAnswer) -> User:

@@ -151,7 +151,7 @@ class Names:
             threading.Thread(target=self._run, args=(host, lookup), name=f"look up {host}", daemon=True).start()
         except RuntimeError as error:  # the process cannot start another thread
             del self._in_flight[host]
-            raise UnknownHost(f"its name can't be looked up at the moment ({error})") from error
+            raise UnknownHost(f"the host name can't be looked up at the moment ({error})") from error
 
     def _run(self, host: str, lookup: _Lookup) -> None:
         found: list[Address] = []

@@ -62,7 +62,7 @@ class SimLogStore(MemoryLogStore):
     def write(self, writes: list[LogWrite]) -> None:
         """Implement ``LogStore.write``, failing if ``fail_next_write`` was called."""
         if self._is_failing:
-            raise StorageError("the simulated disk failed a write; the node must end")
+            raise StorageError("the simulated disk failed a write; the node must stop")
         super().write(writes)
 
     def _apply(self, writes: list[LogWrite]) -> None:
@@ -183,7 +183,7 @@ class SimDisk(SimLogStore):
         """Begin one durable write step. Raise ``StorageError`` if the disk has failed or lost power."""
         if self._is_failing or self._steps_left <= 0:
             self.has_failed = True
-            raise StorageError("the simulated disk failed a write; the node must end")
+            raise StorageError("the simulated disk failed a write; the node must stop")
         self._steps_left -= 1
 
     def power_on(self) -> None:

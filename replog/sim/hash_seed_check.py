@@ -59,7 +59,9 @@ class _Process:
         _write(self._process.stdin, msgspec.msgpack.encode(log))
         answer = _read(self._process.stdout)
         if answer is None:
-            raise RuntimeError("the process that replays logs under another hash seed has ended; see its output above")
+            raise RuntimeError(
+                "the subprocess that replays logs under another PYTHONHASHSEED exited; see its output above"
+            )
         return msgspec.msgpack.decode(answer, type=list[bytes])
 
     def close(self) -> None:
@@ -98,8 +100,8 @@ def digests_under_hash_seeds(
                 _processes[hash_seed] = _Process(hash_seed, zone)
             except OSError as error:
                 raise Lacking(
-                    f"a log can't be replayed under another hash seed, which takes a process of its own: {error}. That "
-                    "is no violation; allow this process more, then run the seeds again."
+                    f"cannot start the subprocess that replays the log under another hash seed: {error}. This is not "
+                    "an invariant violation. Raise this process's resource limits, then run the seeds again."
                 ) from error
         found.append((hash_seed, _processes[hash_seed].digests(log)))
     return found

@@ -110,7 +110,7 @@ class _Snapshot:
     applied_through: Slot
 
     def read(self, position: int, bytes_max: int) -> tuple[bytes, bool]:
-        raise AssertionError("jobs are not performed here")
+        raise AssertionError("cannot read snapshot data during a replay: recordings do not contain it")
 
     def close(self) -> None:
         """Do nothing, because the stand-in holds no resources."""

@@ -328,7 +328,9 @@ def _check_sizes(*, seed: int = 0, replicas: int | None, steps: int) -> None:
         if type(value) is not int:
             raise ConfigError(f"{name} must be an integer, not {value!r:.100}.")
     if replicas is not None and not 1 <= replicas <= SIMULATED_REPLICAS_MAX:
-        raise ConfigError(f"--replicas {replicas}: choose 1 to {SIMULATED_REPLICAS_MAX}, or leave it to the seeds.")
+        raise ConfigError(
+            f"--replicas {replicas}: choose 1 to {SIMULATED_REPLICAS_MAX}, or omit it so that each seed picks a size."
+        )
     if steps < 1:
         raise ConfigError(f"--steps must be at least 1, not {steps}.")
 

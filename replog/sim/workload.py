@@ -169,7 +169,7 @@ class FlakyMemoryMachine(StateMachine):
             self._is_again = True
             self.errors_injected += 1
             state.put(b"spoiled", b"before the memory was gone")
-            raise MemoryError("a moment without memory")
+            raise MemoryError("transient out-of-memory error injected by the simulator")
         self._is_again = False
         try:
             reply = self._machine.apply(state, command)

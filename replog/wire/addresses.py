@@ -72,10 +72,10 @@ def _ascii(host: str) -> str:
     010.0.0.1 as 8.0.0.1.
     """
     if any(character.isspace() or not character.isprintable() for character in host):
-        raise ValueError("blanks and invisible characters are not allowed")
+        raise ValueError("host names with blanks or invisible characters are not allowed")
     punctuation = "".join(character for character in host if character.isascii() and not character.isalnum())
     if punctuation.strip("-._"):
-        raise ValueError(f"{punctuation.strip('-._')[0]!r} is not allowed")
+        raise ValueError(f"host names with {punctuation.strip('-._')[0]!r} are not allowed")
     if host.isascii() and host.rpartition(".")[2].isdigit():
         return str(ipaddress.IPv4Address(host))
     if host.isascii():

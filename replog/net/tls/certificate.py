@@ -77,12 +77,13 @@ def read_certificate(der: bytes) -> Certificate:
         names = [name.decode("ascii") for tag, name in _sequence(extensions, _ALTERNATIVE_NAMES) if tag == _URI_TAG]
         usages = [usage for _, usage in _sequence(extensions, _KEY_USAGES)]
     except (IndexError, StopIteration, ValueError) as error:
-        raise ValueError("it is not an X.509 version 3 certificate") from error
+        raise ValueError("the data is not an X.509 version 3 certificate") from error
     found = [match for name in names if (match := _IDENTITY.fullmatch(name))]
     if len(found) != 1:
         raise ValueError(
-            f"it names {len(found) or 'no'} {'identities' if found else 'identity'} among its alternative names; "
-            "it must have exactly one, like replog://CLUSTER/node/n1 (create certificates with `replog cert`)"
+            f"the certificate names {len(found) or 'no'} {'identities' if found else 'identity'} among its "
+            "alternative names; it must have exactly one, like replog://CLUSTER/node/n1 (create certificates with "
+            "`replog cert`)"
         )
     cluster, kind, name = found[0].groups()
     return Certificate(
@@ -121,7 +122,7 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
             width = length & 0x7F
             length, at = int.from_bytes(der[at : at + width], "big"), at + width
         if at + length > len(der):
-            raise ValueError("a DER element is longer than its container")
+            raise ValueError("malformed certificate: a DER element is longer than its container")
         yield tag, der[at : at + length]
         at += length
 

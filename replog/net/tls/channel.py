@@ -222,7 +222,7 @@ class TlsSocket:
         Reading further could consume application data, for which the socket would then never become readable.
         """
         if self._records_begun > HANDSHAKE_RECORDS_MAX:
-            raise TlsError(f"its TLS handshake has more than the limit of {HANDSHAKE_RECORDS_MAX} records")
+            raise TlsError(f"the other end's TLS handshake has more than the limit of {HANDSHAKE_RECORDS_MAX} records")
         try:
             data = self._sock.recv(self._record_rest_bytes or _RECORD_HEAD_BYTES - len(self._head))
         except BlockingIOError:

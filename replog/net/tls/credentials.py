@@ -224,16 +224,18 @@ class Credentials:
         try:
             found = read_certificate(der)
         except ValueError as error:
-            raise TlsError(f"its certificate can't be used: {error}") from error
+            raise TlsError(f"the other end's certificate can't be used: {error}") from error
         if found.cluster != self.own.cluster:
             raise TlsError(
-                f"its certificate is for {found.principal} of cluster {found.cluster}, but this end belongs to "
-                f"{self.own.cluster}; check the address and the certificates of both ends"
+                f"the other end's certificate is for {found.principal} of cluster {found.cluster}, but this end "
+                f"belongs to {self.own.cluster}; check the address and the certificates of both ends"
             )
         if found.principal.kind == "node" and not found.is_servers:
-            raise TlsError(f"its certificate names {found.principal}, but is for clients only (extended key usage)")
+            raise TlsError(
+                f"the other end's certificate names {found.principal}, but is for clients only (extended key usage)"
+            )
         if found.principal.kind != "node" and not is_server:
-            raise TlsError(f"its certificate is for {found.principal}, but a node certificate is required")
+            raise TlsError(f"the other end's certificate is for {found.principal}, but a node certificate is required")
         return found.principal
 
     # --- files ---
@@ -307,11 +309,11 @@ def _context(options: TlsOptions, authorities: bytes, *, is_server: bool) -> ssl
         context.load_cert_chain(options.certificate, options.key, password=_no_password)
     except (ssl.SSLError, OSError, ValueError) as error:
         raise ConfigError(
-            f"[tls] {options.key} is not the private key of {options.certificate}, in PEM and not encrypted."
+            f"[tls] {options.key} is not the private key of {options.certificate}, or is encrypted or not PEM."
         ) from error
     return context
 
 
 def _no_password() -> str:
     """Reject an encrypted key. Without this callback, OpenSSL would prompt for a password on the terminal."""
-    raise ValueError("the key is encrypted")
+    raise ValueError("the TLS private key is encrypted, which is not supported")

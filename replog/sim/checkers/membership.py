@@ -61,7 +61,7 @@ class MembershipChecker:
     def of(self, ballot: Ballot) -> Membership:
         """Return the membership of the ballot's era, checking that a released change created that era (M3)."""
         if ballot.era >= len(self.released):
-            raise violation("eras are linked", f"{ballot} is in use, but no node has released its membership (M3)")
+            raise violation("eras are linked", f"{ballot} is in use, but its membership version is not committed (M3)")
         return self.released[ballot.era]
 
     def on_released(self, record: AcceptedSlot) -> None:
@@ -75,7 +75,7 @@ class MembershipChecker:
         if membership.version > len(self.released) or self.released[membership.version - 1] != membership:
             raise violation(
                 "one set a version",
-                f"{node_name(node)} follows {membership}, which is not what was released as that version (CAS)",
+                f"{node_name(node)} follows {membership}, which differs from that version in the log (CAS)",
             )
 
     def on_accept_sent(self, message: Accept) -> None:
@@ -89,7 +89,7 @@ class MembershipChecker:
         if highest > self._stops.get(ballot, highest):
             raise violation(
                 "nothing above a stop",
-                f"{ballot} proposes slot {highest} above its change in {self._stops[ballot]} (M1)",
+                f"{ballot} proposes slot {highest} after its own membership change in slot {self._stops[ballot]} (M1)",
             )
 
     def on_voted(self, record: AcceptedSlot, holders: Collection[NodeId]) -> None:
@@ -104,7 +104,8 @@ class MembershipChecker:
             )
         if first.ballot.era != record.ballot.era:
             raise violation(
-                "one set a slot", f"slot {record.slot} is chosen at {first.ballot} and again at {record.ballot} (M2)"
+                "one set a slot",
+                f"slot {record.slot} is chosen at {first.ballot} and under another membership at {record.ballot} (M2)",
             )
 
     def is_chosen(self, slot: Slot) -> bool:

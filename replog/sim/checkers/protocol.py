@@ -154,10 +154,12 @@ class ProtocolChecker:
         if disk.promise < message.ballot:
             raise violation(
                 "durable ballot",
-                f"{node_name(sender)} begins {message.ballot}; its durable promise is only {disk.promise} (P1)",
+                f"{node_name(sender)} sends Prepare {message.ballot}; its durable promise is only {disk.promise} (P1)",
             )
         if not self.members.of(message.ballot).is_voter(sender):
-            raise violation("voters stand", f"{node_name(sender)} begins {message.ballot}, and has no vote there (M3)")
+            raise violation(
+                "voters stand", f"{node_name(sender)} starts an election at {message.ballot} but is not a voter (M3)"
+            )
         first = self._begun.setdefault(message.ballot, (sender, run_number))
         if first != (sender, run_number):
             raise violation(
@@ -203,7 +205,7 @@ class ProtocolChecker:
             if record.slot <= self._released_by(node) and record.value != self._chosen.get(record.slot, record.value):
                 raise violation(
                     "released stays",
-                    f"{node_name(node)} writes {record.ballot}'s value over slot {record.slot}, which it released (P7)",
+                    f"{node_name(node)} writes {record.ballot}'s value over slot {record.slot}, already chosen (P7)",
                 )
             self._origin.setdefault((record.slot, record.crc), record.ballot)
             self._proposed[record.slot, record.ballot] = record.crc
@@ -252,7 +254,9 @@ class ProtocolChecker:
         """Check that none of a node's log positions has decreased since the previous turn of the same process."""
         before = self._positions.get((node, run_number), positions)
         if positions != before and any(now < then for now, then in zip(positions, before, strict=True)):
-            raise violation("positions rise", f"{node_name(node)} goes back from {before} to {positions} (P7)")
+            raise violation(
+                "positions rise", f"{node_name(node)} moves its log positions back from {before} to {positions} (P7)"
+            )
         self._positions[node, run_number] = positions
 
     # --- resource use ---
@@ -262,10 +266,14 @@ class ProtocolChecker:
         for size in sizes:
             if size.count > size.count_max:
                 raise violation(
-                    "bounded memory", f"{node_name(node)} keeps {size.count} {size.what}, at most {size.count_max}"
+                    "bounded memory",
+                    f"{node_name(node)} keeps {size.count} {size.what}, over the limit of {size.count_max}",
                 )
         if messages > MESSAGES_BURST + MESSAGES_PER_S * seconds:
-            raise violation("bounded messages", f"{node_name(node)} sends {messages} messages in {seconds:.3f} s")
+            raise violation(
+                "bounded messages",
+                f"{node_name(node)} sends {messages} messages in {seconds:.3f} s, over the rate limit",
+            )
 
     # --- released and applied slots ---
 
@@ -289,14 +297,15 @@ class ProtocolChecker:
         elif known is not record.value and known != record.value:
             raise violation(
                 "one value a slot",
-                f"{node_name(node)} releases a second, different value for slot {record.slot} (P5)",
+                f"{node_name(node)} treats a second, different value as chosen for slot {record.slot} (P5)",
             )
         held = disk.slots.get(record.slot)
         is_in_state = record.slot <= disk.compacted_through  # an installed state overtook the write
         is_damaged = record.slot in disk.damaged  # corrupted after it became durable: a separate fault
         if not is_in_state and not is_damaged and (held is None or held.value != record.value):
             raise violation(
-                "released is durable", f"{node_name(node)} releases slot {record.slot}, which is not on its disk (P7)"
+                "released is durable",
+                f"{node_name(node)} hands slot {record.slot} to the applier before it is on disk (P7)",
             )
         self._released[node] = record.slot
 
@@ -320,7 +329,7 @@ class ProtocolChecker:
                 return
             raise violation(
                 "log time never falls",
-                f"slot {record.slot} is stamped {self.stamp_ms - stamp_ms} ms before an earlier",
+                f"slot {record.slot} is stamped {self.stamp_ms - stamp_ms} ms before an earlier slot",
             )
         self.stamp_ms = stamp_ms
         self._newest_stamp = (record.slot, record.crc, origin)
@@ -397,8 +406,8 @@ class PhaseOneChecker:
         if not explained and ballot in self._arrived:
             raise violation(
                 "phase 1 is followed",
-                f"{node_name(ballot.node)} proposes at {ballot} for slot {slot} what no quorum of the promises that "
-                "reached it allows (P4)",
+                f"{node_name(ballot.node)} proposes a value at {ballot} for slot {slot} that no quorum of the "
+                "promises it received allows (P4)",
             )
         self._quorums[ballot] = explained
 

@@ -177,7 +177,7 @@ class TurnWatch:
             self._followed = standing.membership
             host.checker.members.on_followed(host.node, standing.membership)
         if driver.applier.is_bare and standing.is_voting and not standing.is_witness:
-            message_text = f"{node_name(host.node)} votes, is no witness, and has no state to lead with"
+            message_text = f"{node_name(host.node)} is a voter and not a witness, but has no application state"
             raise violation("a voter keeps the state", message_text)
         self._check_flushes(driver, now_s)
         if driver.deadline_s <= now_s and not driver.is_due:

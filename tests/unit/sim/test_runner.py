@@ -235,7 +235,7 @@ def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch
 
     monkeypatch.setattr("replog.sim.hash_seed_check._processes", {})
     monkeypatch.setattr(subprocess, "Popen", refuse)
-    with pytest.raises(Lacking, match=r"Too many open files\. That is no violation"):
+    with pytest.raises(Lacking, match=r"Too many open files\. This is not an invariant violation"):
         run_seed(0, steps=50)
     assert run(build_app(), ["sim", "--seeds", "0:1", "--steps", "50", "--jobs", "1"]) == Lacking.exit_code
 

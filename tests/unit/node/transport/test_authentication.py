@@ -125,10 +125,10 @@ FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
         lambda folder: forge(folder, "other", "replog://other/client/ops"),
         "client/ops of cluster other",
     ),
-    "a name in the wrong place": (lambda folder: forge(folder, "nameless"), "it names no identity"),
+    "a name in the wrong place": (lambda folder: forge(folder, "nameless"), "the certificate names no identity"),
     "two names": (
         lambda folder: forge(folder, "two", f"replog://{NAME}/client/a", f"replog://{NAME}/node/n2"),
-        "it names 2 identities",
+        "the certificate names 2 identities",
     ),
     "a node's name for clients only": (
         lambda folder: forge(folder, "half", f"replog://{NAME}/node/n2", usages=CLIENTS_ONLY),

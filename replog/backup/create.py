@@ -285,8 +285,9 @@ def _check_comparable(source: NodeStatus, statuses: Mapping[str, NodeStatus]) ->
     if source.witnesses and len(there) < needed:
         away = ", ".join(voter for voter in states if voter not in answering)
         raise Refused(
-            f"{needed} voters must confirm the state, but {away} does not answer. Restart or replace that node, or use "
-            f"--unchecked to save the state of {source.node} without confirmation."
+            f"cannot take a backup: {needed} voters that are not witnesses must confirm the state, but {away} does not "
+            f"answer. Restart or replace that node, or use --unchecked to save the state of {source.node} without "
+            "confirmation."
         )
 
 

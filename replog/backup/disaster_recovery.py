@@ -322,7 +322,7 @@ def verify_recovered(
         finally:
             lock.release()
     if restored is None or restored.cluster.hex() != plan.cluster_id:
-        raise Refused(f"{directory} was not made by this plan.")
+        raise Refused(f"cannot verify {directory}: it was not created from this recovery plan.")
     if meta.applied_through != restored.position:
         raise Refused(f"cannot verify {directory}: its node has run since the recovery and changed the state.")
     if (restored.slot, meta.digest) != (expected.applied_through, expected.digest):

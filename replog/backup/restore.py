@@ -159,12 +159,14 @@ def _segments(point: RestoreTarget, facts: BackupFacts) -> list[Segment]:
             f"the backup is at slot {facts.slot:,}, after the requested slot {point.slot:,}; use an older one."
         )
     if point.time_ms is not None and point.time_ms < facts.log_time_ms:
-        raise Refused("the backup was taken after the requested time; use an older one.")
+        raise Refused("cannot restore to the requested time: the backup was taken after it; use an older one.")
     chain = chain_from(point.archive, facts.cluster_id, facts.slot)
     _check_same_log(chain, facts, point.archive)
     last = chain[-1].facts
     if point.slot is not None and point.slot > last.last_slot:
-        raise Refused(f"the archive {point.archive} ends at slot {last.last_slot:,}, before slot {point.slot:,}.")
+        raise Refused(
+            f"cannot restore to slot {point.slot:,}: the archive {point.archive} ends at slot {last.last_slot:,}."
+        )
     return [segment for segment in chain if segment.facts.last_slot > facts.slot]
 
 

@@ -145,8 +145,8 @@ def _refuse_quorum(found: Survey) -> None:
     remains = [remnant.remains for remnant in found.remnants]
     if has_quorum(found.judgement.memberships, remains):
         raise Refused(
-            f"{', '.join(node_name(one.node) for one in remains)} are a quorum of {len(found.membership.voters)} "
-            "voters: nothing is lost. Start these nodes; they need no recovery."
+            f"recovery refused: the surviving nodes {', '.join(node_name(one.node) for one in remains)} are a quorum "
+            f"of {len(found.membership.voters)} voters: nothing is lost. Start these nodes; they need no recovery."
         )
 
 

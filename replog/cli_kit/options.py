@@ -47,7 +47,7 @@ def parse_range(text: str) -> range:
     except ValueError:
         raise ValueError(f"{text!r} is not a range; write A:B (A included, B excluded), like 0:2000.") from None
     if not numbers or numbers.start < 0:
-        raise ValueError(f"{text!r} is empty or below 0; write A:B with 0 <= A < B, like 0:2000.")
+        raise ValueError(f"the range {text!r} is empty or starts below 0; write A:B with 0 <= A < B, like 0:2000.")
     return numbers
 
 

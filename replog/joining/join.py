@@ -140,11 +140,15 @@ async def _added(
         known = members.incarnations.get(name, "")
         if known and known != identity.incarnation.hex():
             raise Refused(
-                f"{name} joined with another directory ({known[:8]}); join with an empty directory to get a new id."
+                f"cannot join as {name}: that node id belongs to another data directory (directory id {known[:8]}); "
+                "join with an empty directory to get a new id."
             )
         if is_witness != (name in members.witnesses):
             kind = "a witness" if name in members.witnesses else "a node with a state"
-            raise Refused(f"{name} joined as {kind}, which cannot be changed; use an empty directory for a new node.")
+            raise Refused(
+                f"cannot change the role of {name}, which already joined as {kind}; use an empty directory for a new "
+                "node."
+            )
         there = members.addresses.get(name) or address
         if name in members.voters and there != address:
             raise Refused(
@@ -251,7 +255,8 @@ async def _members_of(client: Client, rejoining: RejoiningDirectory, deadline_s:
     name = node_name(rejoining.owner.node)
     if rejoining.becoming is None and (status.node == name or status.links.get(name) == ""):
         raise Refused(
-            f"{name} is running, so {rejoining.path} is a copy of its directory; stop {name} first to replace it."
+            f"cannot rejoin: {name} is running, so {rejoining.path} is a copy of its directory; stop {name} first to "
+            "replace it."
         )
     return members, bytes.fromhex(status.genesis)
 
@@ -289,7 +294,10 @@ async def _exchanged(
         was = ""  # that id belongs to another directory, so do not remove it
     address = address or members.addresses.get(was, "")
     if not address:
-        raise Refused(f"the cluster has no address for {node_name(becoming.was)}; give the address of {name}.")
+        raise Refused(
+            f"cannot rejoin {node_name(becoming.was)} as {name}: the cluster has no address for the old node; give "
+            f"the address of {name}."
+        )
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(
         members,

@@ -167,8 +167,9 @@ async def wait_until_retired(client: Client, change: Change, *, timeout_s: float
         if not seconds_left(deadline_s):
             names = " and ".join(change.planned.gone)
             raise OutcomeUnknown.of_request(
-                f"the membership is at version {version}, but {_missing(status)}. Keep {names} running until "
-                "`replog status` reports that removed nodes may be stopped."
+                f"the removal was not confirmed in time: the membership changed to version {version}, but "
+                f"{_missing(status)}. Keep {names} running until `replog status` reports that removed nodes may be "
+                "stopped."
             )
 
 
@@ -201,7 +202,8 @@ def adding(node: str, address: str, *, is_witness: bool = False) -> Planner:
         there = members.addresses.get(name) or address
         if there != address:
             raise ConfigError(
-                f"{name} is a member already, at {there}; `replog member set-address {name}={address}` moves it."
+                f"cannot add {name}: it is already a member, at {there}; `replog member set-address {name}={address}` "
+                "moves it."
             )
         learners = members.learners if name in members.voters else (*members.learners, name)
         return Plan(members.voters, learners, {name: address}, witnesses=(name,) if is_witness else ())

@@ -89,7 +89,10 @@ async def local_cluster(
         RuntimeError: The caller is itself a replica of a local cluster, so clusters would start recursively.
     """
     if _INSIDE in os.environ:
-        raise RuntimeError('importing the state machine starts a cluster: put that under `if __name__ == "__main__":`')
+        raise RuntimeError(
+            "a replica tried to start another cluster, because importing the state machine's module calls "
+            'local_cluster; put that under `if __name__ == "__main__":`'
+        )
     _check(replicas, state_machine, base_port, settings)
     async with CleanupStack() as cleanup:
         if data_dir is None:

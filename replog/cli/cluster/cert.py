@@ -313,7 +313,7 @@ def _print_usage_hint(kind: str, folder: Path) -> None:
 
 def _check_days(days: int) -> None:
     if not 1 <= days <= AUTHORITY_DAYS * 10:
-        raise ConfigError(f"--days {days}: choose 1 to {AUTHORITY_DAYS * 10:,}.")
+        raise ConfigError(f"--days {days} is out of range; choose 1 to {AUTHORITY_DAYS * 10:,}.")
 
 
 def _days_until(end: datetime) -> int:

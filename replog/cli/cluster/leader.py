@@ -132,7 +132,9 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
                 if hint:
                     name, address = _name(number), hint
             case _:
-                raise OutcomeUnknown.of_request(f"no reply to the transfer from {name} at {address}: {answer.problem}.")
+                raise OutcomeUnknown.of_request(
+                    f"{name} at {address} did not reply to the leadership transfer request: {answer.problem}."
+                )
         await trio.sleep(POLL_INTERVAL_S)
     raise refused or Unavailable(f"the leader changed during the request, and {name} does not lead; try again.")
 

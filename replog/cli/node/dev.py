@@ -80,14 +80,17 @@ def dev(
     from replog.local_cluster.workdir import machine_in, members_in
 
     if not 1 <= replicas <= REPLICAS_MAX:
-        raise ConfigError(f"--replicas {replicas}: choose 1 to {REPLICAS_MAX}; 3 or 5 is usual.")
+        raise ConfigError(f"--replicas {replicas} is out of range; choose 1 to {REPLICAS_MAX} (3 or 5 is usual).")
     folder = data_dir.resolve() if data_dir else None
     state_machine = state_machine or (machine_in(folder) if folder else "") or _SHOP
     load_machine(state_machine)
     if folder:
         replicas = len(members_in(folder, replicas, base_port))
     if not 1 <= base_port <= PORT_MAX + 1 - replicas:
-        raise ConfigError(f"--base-port {base_port}: {replicas} ports from there must lie between 1 and {PORT_MAX}.")
+        raise ConfigError(
+            f"--base-port {base_port} is out of range: the {replicas} consecutive ports that start there must lie "
+            f"between 1 and {PORT_MAX}."
+        )
     trio.run(_dev, _Plan(replicas, base_port, folder, state_machine, tls), json)
 
 

@@ -67,7 +67,7 @@ def sim(
             "a real node's execution trace."
         )
     if jobs is not None and not 1 <= jobs <= JOBS_MAX:
-        raise ConfigError(f"--jobs {jobs}: choose 1 to {JOBS_MAX}, or leave it out.")
+        raise ConfigError(f"--jobs {jobs} is out of range; choose 1 to {JOBS_MAX}, or leave it out.")
     if replay_record is not None:
         return _replay_record(replay_record, is_json=json)
     find_modules_here()

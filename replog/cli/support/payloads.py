@@ -41,7 +41,9 @@ def single(word: str | None, *, is_hex: bool) -> bytes:
 def check_no_word(word: str | None) -> None:
     """Raise ``ConfigError`` if a payload argument was given together with ``--lines``."""
     if word is not None:
-        raise ConfigError(f"--lines reads standard input, and {word!r} is given too; give one of the two.")
+        raise ConfigError(
+            f"--lines reads standard input, so it cannot be combined with the argument {word!r}; give one of the two."
+        )
 
 
 async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:

@@ -44,13 +44,13 @@ class Share:
         self._free_at_s = 0.0
 
     async def wait(self) -> None:
-        """Wait until the time spent so far is paid off. Callers are served in order."""
+        """Wait until the rate limit allows more work on the event loop. Callers are served in order."""
         async with self._lock:
             await trio.sleep_until(self._free_at_s)
             self.spend(_LINK_S)
 
     def spend(self, seconds: float) -> None:
-        """Charge ``seconds`` of event loop time."""
+        """Count ``seconds`` of event loop time against the rate limit, which delays later requests."""
         self._free_at_s = max(self._free_at_s, trio.current_time()) + seconds / SHARE
 
 

@@ -173,8 +173,10 @@ class Archiver:
             await self._read(client, first)
 
     async def _compare_forever(self) -> None:
-        """Detect a recreated cluster whose log is shorter than the archive, and a reader that receives nothing while
-        the log grows.
+        """Poll the cluster's last slot periodically and compare it with the archive's.
+
+        Raise ``Refused`` if the cluster is behind the archive, which means that it was recreated. Report a stall if the
+        cluster's log grows while the archiver receives nothing.
         """
         standstill = StallDetector()
         while True:
@@ -349,7 +351,9 @@ class StallDetector:
         self._reported_through = -1
 
     def is_new(self, through: int, position: int) -> bool:
-        """Return whether no slot arrived since the last check although the cluster had more. True once per stall."""
+        """Return True, once per stall, if no slot has arrived since the last check although the cluster has newer
+        slots.
+        """
         is_standing = through == self._through < min(self._position, position) and through != self._reported_through
         self._through, self._position = through, position
         if is_standing:

@@ -169,7 +169,7 @@ async def take_backup(
 
 
 async def acknowledged_through(endpoints: Sequence[str], cluster_id: str, tls: TlsChoice = None) -> int:
-    """Return a slot that covers every command acknowledged before the call.
+    """Ask the leader for a slot number at or above that of every command acknowledged before this call.
 
     Raises:
         Unavailable: No leader answered in time. Only a leader knows this slot.
@@ -277,7 +277,7 @@ async def _first_ready(
 
 
 def _check_comparable(source: NodeStatus, statuses: Mapping[str, NodeStatus]) -> None:
-    """Raise ``Refused`` if the responding quorum includes witnesses, which have no state to compare."""
+    """Raise ``Refused`` if too few voters with a state respond to confirm the backup. Witnesses have no state."""
     answering = _names(statuses)
     states = [voter for voter in source.voters if voter not in source.witnesses]
     there = [voter for voter in states if voter in answering]
@@ -324,7 +324,10 @@ async def _wait_until_shared(address: str, source: NodeStatus, meta: Meta, tls: 
 
 
 def is_shared(own: NodeStatus, statuses: Sequence[NodeStatus], meta: Meta) -> bool:
-    """Return whether a quorum of voters matches the digest of node ``own`` at the backup's slot or a later one."""
+    """Return whether a quorum confirms the backup's state.
+
+    A voter confirms it by having the same state digest as the source node ``own``, at the backup's slot or a later one.
+    """
     if own.agreed_through >= meta.applied_through:
         return True
     held = {mark for mark in _digests(own) if mark[0] >= meta.applied_through}

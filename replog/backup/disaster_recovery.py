@@ -48,7 +48,7 @@ def _ignore(_text: str) -> None:
 
 
 class SurveyedDirectory(msgspec.Struct, frozen=True, kw_only=True):
-    """One surviving directory as the survey found it. ``mark`` is a fingerprint that changes with every write."""
+    """A surviving data directory as recorded in a recovery plan. ``mark`` is a fingerprint to detect later writes."""
 
     path: str
     node: str
@@ -59,8 +59,9 @@ class SurveyedDirectory(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OpenSlot(msgspec.Struct, frozen=True, kw_only=True):
-    """A slot that may have been chosen with the surviving value. ``held_by`` lists the nodes that accepted a value for
-    it.
+    """A slot whose outcome the surviving logs cannot prove: the value that they hold may or may not have been chosen.
+
+    ``held_by`` lists the nodes that accepted a value for the slot.
     """
 
     slot: Slot
@@ -119,7 +120,7 @@ def make_plan(
 
     Args:
         directories: All surviving data directories, or copies of them. Their nodes must be stopped.
-        backup: A backup of the cluster, used if no surviving state connects to the logs.
+        backup: A backup of the cluster, used if there is a gap between every surviving state and the logs.
         tell: Called with progress messages. Reading a large state takes long.
 
     Raises:
@@ -335,7 +336,7 @@ def verify_recovered(
 
 @contextmanager
 def _surveyed(paths: Sequence[Path], backup: Path | None, tell: ProgressCallback) -> Iterator[Survey]:
-    """Survey the directories, and keep the backup open for the duration of the block."""
+    """Inspect the surviving data directories and yield the findings, keeping the backup file open during the block."""
     if backup is None:
         yield survey(paths, tell)
         return
@@ -368,7 +369,7 @@ def _check_same_log(backup: BackupFile, found: Survey) -> None:
 
 @contextmanager
 def _held(plan: RecoveryPlan, tell: ProgressCallback) -> Iterator[Survey]:
-    """Survey the plan's directories again, check that they are unchanged, and lock them during the block."""
+    """Inspect the plan's data directories again and lock them during the block. Raise ``Refused`` if one changed."""
     paths = [Path(one.path) for one in plan.directories]
     begins_with = Path(plan.begins_with) if plan.begins_with else None
     with _surveyed(paths, None if begins_with in paths else begins_with, tell) as found, ExitStack() as stack:

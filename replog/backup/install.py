@@ -4,8 +4,8 @@ A node whose state is deleted rebuilds it from the log with the current code. If
 not deterministic, the result differs from the other nodes' states. Installing a backup gives the node a known state
 instead. The new state is built beside the old one and replaces it atomically, so an interrupted call can be repeated.
 
-A recreated cluster has the same id as its predecessor. So the cluster's genesis decides whether the backup belongs to
-this log. If no genesis is recorded, the log's timestamps decide.
+A recreated cluster has the same id as its predecessor. So a fingerprint of the log's first batch (the genesis) decides
+whether the backup belongs to this log. If none is recorded, the log's timestamps decide.
 
 This module never writes the log, which holds the node's promises. The next start reconciles the log with the state
 (``node.driver.reconcile``).
@@ -84,16 +84,17 @@ def _check_fits(facts: BackupFacts, log: PinnedLog, path: Path, directory: Path)
 
 
 def is_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes) -> bool | None:
-    """Return whether the backup was taken from this log, or None if there is no evidence either way.
+    """Return whether the backup was taken from this node's cluster, or None if there is no evidence either way.
 
+    A cluster that was recreated under the same name has the same id, so this compares fingerprints and timestamps.
     The log time at a slot is the newest timestamp up to that slot, and it never decreases (P11). Only chosen slots
     count, because an accepted value may still be replaced. A log time below the backup's is weak evidence, since the
-    slot with the newest timestamp may be compacted. It counts only if the genesis is unknown.
+    slot with the newest timestamp may be compacted. It counts only if ``genesis`` is unknown.
 
     Args:
         facts: The backup's header.
         log: The node's log.
-        genesis: Identifies the log's first batch; empty if unknown.
+        genesis: The fingerprint of the log's first batch of commands; empty if unknown.
     """
     through = min(facts.slot, log.chosen_through)
     records = log.slots(max(1, through - STAMPS_SLOTS + 1), through + 1)
@@ -109,7 +110,7 @@ def is_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes) -> bool | No
 
 
 def _check_same_log(facts: BackupFacts, log: PinnedLog, genesis: bytes, path: Path, directory: Path) -> None:
-    """Raise ``Refused`` unless the backup is known to be from this log."""
+    """Raise ``Refused`` unless the backup is provably from this node's cluster, not another with the same name."""
     is_same = is_same_log(facts, log, genesis)
     if is_same is None:
         raise Refused(

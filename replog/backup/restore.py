@@ -127,7 +127,7 @@ def restore_backup(
 def load_into(
     store: LmdbStateStore, backup: BackupFile, directory: Path, progress: Progress = lambda _done, _all: None
 ) -> None:
-    """Load a backup into ``store`` like ``BackupFile.load``, but raise ``Refused`` if the disk is full."""
+    """Load a backup's contents into the state store ``store``. Raise ``Refused`` if the disk is full."""
     try:
         backup.load(store, progress)
     except StorageFull:
@@ -150,8 +150,10 @@ def _slots(segments: Sequence[Segment], facts: BackupFacts, progress: Progress) 
 
 
 def _segments(point: RestoreTarget, facts: BackupFacts) -> list[Segment]:
-    """Return the segments to replay. Raises ``Refused`` if the replay cannot reach ``point`` or could give other
-    results.
+    """Return the archive segments to replay on top of the backup.
+
+    Raises ``Refused`` if the replay cannot reach the recovery target ``point``, or could compute different results than
+    the original cluster did.
     """
     refuse_other_python(facts.terms)
     if point.slot is not None and point.slot < facts.slot:

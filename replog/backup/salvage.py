@@ -1,7 +1,7 @@
 """Inspect the surviving data directories of a cluster that lost its quorum, and determine which slots are recoverable.
 
 Recovery needs the state of one directory and the logs of all. The state covers the chosen slots up to some point, and
-the logs supply the rest. A backup takes the state's place if no state connects to the logs.
+the logs supply the rest. A backup takes the state's place if the logs continue from no surviving state.
 
 The directories may be the only copy, so this module only reads them. No node may use them meanwhile.
 """
@@ -59,15 +59,15 @@ class SurvivingDirectory:
 
 @attrs.frozen(kw_only=True)
 class Survey:
-    """The combined findings for all surviving directories.
+    """The result of inspecting all surviving data directories: where recovery starts and how far it can get.
 
     Attributes:
         membership: The newest membership that any directory knows to be chosen.
         base: The directory with the newest intact state. If None, the replay starts at the first slot.
         backup: The backup to start from instead of ``base``, if it covers more chosen slots.
-        through: The last recoverable slot: that of ``judgement``, or the one before the first chosen slot that is in no
-            log.
-        lost_through: The last chosen slot that is in no log, or ``through``. A state at this slot connects to the logs.
+        through: The last recoverable slot. If a chosen slot is missing from every log, recovery stops before it.
+        lost_through: The last chosen slot that is missing from every log, or ``through`` if none is. With a state at
+            this slot, the logs could supply the rest.
     """
 
     remnants: tuple[SurvivingDirectory, ...]
@@ -120,7 +120,7 @@ def survey(paths: Sequence[Path], tell: ProgressCallback, backup: BackupFile | N
 
 
 def _judged(remnants: tuple[SurvivingDirectory, ...], backup: BackupFile | None = None) -> Survey:
-    """Combine directories of one cluster, and optionally a backup that is ahead of them, into a ``Survey``."""
+    """Combine the findings for each surviving directory, and an optional newer backup, into one ``Survey``."""
     membership = max((remnant.membership for remnant in remnants), key=lambda one: one.version)
     saved_through = BEFORE_LOG
     if backup is not None:
@@ -253,7 +253,7 @@ class _Logs:
         self._check_log_time()
 
     def _chosen_at(self, slot: int, last: Slot) -> dict[bytes, Path]:
-        """Return the distinct values of ``slot`` in the logs that know ``last`` to be chosen, each with a path."""
+        """Map each distinct value of ``slot`` to a directory that has it, using only logs chosen through ``last``."""
         return {
             record.value: remnant.path
             for remnant, log in zip(self._remnants, self._logs, strict=True)
@@ -263,14 +263,22 @@ class _Logs:
         }
 
     def _check_log_time(self) -> None:
-        """Check that log time never decreases along the logs (P11). This is skipped for logs with the same genesis."""
+        """Raise ``Refused`` if a shorter log has a later timestamp than a longer one.
+
+        Timestamps never decrease within one cluster's log (P11), so such logs cannot share a history. Logs with the
+        same
+        first-batch fingerprint (genesis) are known to be from one cluster and are not compared.
+        """
         ends = [(one, log.chosen_through, *_log_time(log)) for one, log in zip(self._remnants, self._logs, strict=True)]
         for (short, _, short_ms, _), (long, _, long_ms, is_sure) in combinations(sorted(ends, key=itemgetter(1)), 2):
             if is_sure and long_ms < short_ms and not (long.genesis and long.genesis == short.genesis):
                 _refuse_two([short.path, long.path], "disagree on log time: the shorter log has the later timestamp")
 
     def reached(self, found: Survey) -> Survey:
-        """Return ``found`` with ``through`` and ``lost_through`` set from the slots that the logs really contain."""
+        """Return a copy of ``found`` whose recoverable range ends before the first chosen slot that no log contains.
+
+        This sets ``through`` (the last recoverable slot) and ``lost_through`` (the last missing slot).
+        """
         through = found.base_through
         for slot, _ in self.values(found):
             through = slot
@@ -280,7 +288,7 @@ class _Logs:
         return attrs.evolve(found, through=through, lost_through=lost_through)
 
     def values(self, found: Survey) -> Iterator[tuple[Slot, bytes]]:
-        """Yield the slots after the initial state, up to the first one that is lost."""
+        """Yield the slots and values to replay after recovery's starting state, up to the first lost slot."""
         for slot in range(found.base_through + 1, found.judgement.chosen_through + 1):
             value = self._chosen(Slot(slot))
             if value is None:
@@ -300,10 +308,9 @@ class _Logs:
 
 
 def _log_time(log: PinnedLog) -> tuple[int, bool]:
-    """Return the newest timestamp near the end of a log, and whether it is certain that no earlier slot has a newer
-    one.
+    """Return the newest timestamp near the end of a log, and whether it is certainly the newest in the whole log.
 
-    The end of a log may hold any number of values without a timestamp, such as one barrier per leader change, and
+    The end of a log may hold any number of values without a timestamp, such as the one that each new leader writes, and
     timestamps from older ballots. A compacted or corrupt slot may have held the newest timestamp.
     """
     stamps: list[int] = []
@@ -319,13 +326,13 @@ def _log_time(log: PinnedLog) -> tuple[int, bool]:
 
 
 def values_left(found: Survey) -> Iterator[tuple[Slot, bytes]]:
-    """Yield the slots after the state of ``found.base``, up to ``found.through``. Raises ``StorageError``."""
+    """Yield the slots and values that recovery replays from the surviving logs. Raises ``StorageError``."""
     with _Logs(found.remnants) as logs:
         yield from logs.values(found)
 
 
 def _refuse_two(paths: Collection[Path], how: str) -> None:
-    """Raise ``Refused`` if ``paths`` holds more than one directory. ``how`` describes their disagreement."""
+    """Raise ``Refused`` if ``paths`` names several directories, whose logs conflict in the way that ``how`` says."""
     if len(paths) > 1:
         raise Refused(
             f"{' and '.join(map(str, paths))} {how}. Either they are from two clusters with the same name, or one was "

@@ -139,7 +139,13 @@ class SegmentWriter:
 
 
 def read_segment_header(path: Path) -> Segment:
-    """Read a segment's header. Raises ``OSError``, and ``Refused`` or ``Damaged`` as ``read_page`` does."""
+    """Read the header of an archive segment.
+
+    Raises:
+        Refused: This release cannot read the file as a segment.
+        Damaged: The header is corrupt.
+        OSError: The file cannot be read.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         facts, link = read_page(descriptor, path, _KIND, _VERSION, SegmentFacts)
@@ -162,9 +168,10 @@ def read_segment(segment: Segment) -> Iterator[tuple[Slot, bytes]]:
 
 
 def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
-    """Return the last slots of a chain, starting at the last one with a timestamp. Raises as ``read_segment`` does.
+    """Return the archive's last slots, starting at the last one with a timestamp. Raises ``Damaged`` or ``OSError``.
 
-    A timestamped slot identifies the log. Slots without one, such as those of a leader change, are equal in all logs.
+    The archiver compares them with the running cluster's log. Only a timestamped slot tells two clusters apart; the
+    others, such as those of a leader change, are equal in all logs.
     """
     end: dict[Slot, bytes] = {}
     for segment in reversed(chain):
@@ -177,7 +184,7 @@ def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
 
 
 def check_segment(segment: Segment) -> None:
-    """Verify the checksum of a segment's contents. Raises as ``read_segment`` does."""
+    """Verify the checksum of a segment's contents. Raises ``Damaged`` on a mismatch, or ``OSError``."""
     _contents(segment)
 
 
@@ -229,7 +236,7 @@ def scrub_archive(folder: Path) -> Iterator[bool]:
 
 
 def slots_after(segments: Sequence[Segment], slot: Slot) -> Iterator[tuple[Slot, bytes]]:
-    """Yield the slots of a chain after ``slot``. Raises as ``read_segment`` does."""
+    """Yield the slots after ``slot`` from consecutive archive segments. Raises ``Damaged`` or ``OSError``."""
     for segment in segments:
         if segment.facts.last_slot > slot:
             yield from ((number, value) for number, value in read_segment(segment) if number > slot)
@@ -241,11 +248,12 @@ def digests_of(segments: Iterable[Segment]) -> dict[Slot, str]:
 
 
 def chain_from(folder: Path, cluster_id: str, slot: Slot) -> list[Segment]:
-    """Return the chain of this cluster that continues after ``slot`` without a gap.
+    """Return the consecutive archive segments (a chain) that continue this cluster's log after ``slot``.
 
     Raises:
-        Refused: No chain does.
-        Damaged, OSError: As for ``chains``.
+        Refused: The archive has no such segments.
+        Damaged: A header is corrupt, or a segment is missing or was replaced.
+        OSError: The archive cannot be read.
     """
     for chain in chains(folder):
         first, last = chain[0].facts, chain[-1].facts

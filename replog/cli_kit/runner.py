@@ -129,7 +129,7 @@ def run(app: Callable[[Sequence[str]], object], tokens: Sequence[str]) -> int:
 
 
 def _restore_sigint_handler() -> None:
-    """Make Ctrl-C raise ``KeyboardInterrupt`` again. During startup, ``command_start`` lets it kill the process."""
+    """Make Ctrl-C raise ``KeyboardInterrupt`` again. During startup, Ctrl-C kills the process outright."""
     if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -155,7 +155,7 @@ def _report_group(group: BaseExceptionGroup[BaseException], *, is_json: bool) ->
 
 
 def cause_of(error: BaseException) -> BaseException:
-    """Return the leaf of ``error`` that determines the exit code: a bug first, then Ctrl-C, then any other error."""
+    """Pick the exception in a group that sets the exit code: a bug first, then Ctrl-C, then any other error."""
     return min(leaves(error), key=lambda leaf: (_is_expected(leaf), not isinstance(leaf, KeyboardInterrupt)))
 
 

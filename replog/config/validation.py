@@ -177,7 +177,10 @@ def problems(error: BaseException, place: tuple[str, ...] = ()) -> Iterator[Prob
 
 
 def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
-    """Convert one exception to a ``Problem``. For a check across fields, the key is the message's first word."""
+    """Convert a validation exception to a ``Problem`` that names the setting at fault.
+
+    If the failed check spans several settings, the first word of its message is taken as the setting's key.
+    """
     *tables, key = place if place and place[-1] not in TABLES else (*place, "")
     table = "".join(tables)
     match error:

@@ -163,10 +163,13 @@ async def _added(
 async def _changed(
     client: Client, identity: Identity, address: str, asked: Members, deadline_s: float, *, is_witness: bool
 ) -> Members:
-    """Add a learner and return the new members. ``asked`` holds the target voters and learners and the current version.
+    """Submit the membership change that adds this node as a learner, and return the new members.
 
-    If the change is reported as lost, check the membership anyway. A duplicated request followed by another change is
-    refused although it took effect, and discarding the directory would leave a member that can never start.
+    ``asked`` holds the target voters and learners and the current membership version.
+
+    If the leader refuses because of a concurrent change, check whether the node was added anyway. A duplicated request
+    followed by another change is refused although it took effect, and discarding the directory would then leave a
+    member that can never start.
     """
     name, incarnation = node_name(identity.node), identity.incarnation.hex()
     try:
@@ -211,8 +214,8 @@ async def rejoin_directory(
 ) -> Rejoined:
     """Give a stopped node's directory a new node id. The new node keeps the state and none of the old promises.
 
-    Use this for a node that abstains, whose log is corrupt, or whose directory is a copy of a lost one. After an
-    interruption, call it again; until then no node starts from the directory.
+    Use this for a node that has stopped voting, whose log is corrupt, or whose directory is a copy of a lost one. After
+    an interruption, call it again; until then no node starts from the directory.
 
     Args:
         client: A client of the cluster, whose other members keep running.
@@ -248,7 +251,10 @@ async def rejoin_directory(
 
 
 async def _members_of(client: Client, rejoining: RejoiningDirectory, deadline_s: float) -> tuple[Members, bytes]:
-    """Return the cluster's members and genesis. Raises ``Refused`` if the directory belongs to another cluster."""
+    """Return the cluster's members and the fingerprint of its log's first batch (the genesis).
+
+    Raises ``Refused`` if the rejoining directory belongs to another cluster, or if its node is still running.
+    """
     members = await client.members(timeout=seconds_left(deadline_s))
     status = await client.status(timeout=seconds_left(deadline_s))
     check_cluster(rejoining.path, rejoining.owner, status)
@@ -270,7 +276,7 @@ def _is_taken(identity: Identity, members: Members) -> bool:
 
 
 def _can_leave(voter: str, members: Members) -> bool:
-    """Return whether more than half of the other voters keep a state (M10)."""
+    """Return whether ``voter`` can be removed now: more than half of the other voters must be non-witnesses (M10)."""
     others = [other for other in members.voters if other != voter]
     return sum(other in members.witnesses for other in others) < len(others) / 2
 
@@ -284,7 +290,10 @@ async def _exchanged(
     *,
     is_witness: bool,
 ) -> Members:
-    """Add the new id as a learner, remove the old id if M10 allows it, and return the new members."""
+    """Add the rejoining node's new id as a learner, and return the new members.
+
+    The same change removes the old id, unless witnesses would then make up half or more of the voters (M10).
+    """
     becoming, identity = rejoining.becoming, rejoining.identity
     assert becoming is not None
     name, was = node_name(identity.node), node_name(becoming.was)

@@ -46,7 +46,7 @@ class Plan:
     is_news: bool = False
 
     def is_so(self, members: Members) -> bool:
-        """Return whether ``members`` already satisfies this plan."""
+        """Return whether ``members`` already is the planned membership, so that no change is needed."""
         is_same = {*self.voters} == {*members.voters} and {*self.learners} == {*members.learners}
         is_same &= {*self.witnesses} <= {*members.witnesses}
         return is_same and not self.is_news and self.addresses.items() <= dict(members.addresses).items()
@@ -174,7 +174,7 @@ async def wait_until_retired(client: Client, change: Change, *, timeout_s: float
 
 
 def _missing(status: NodeStatus | None) -> str:
-    """Describe which voters have not followed the change."""
+    """Describe, for an error message, which voters have not yet confirmed the membership change."""
     if status is not None:
         away = [name for name in status.voters if name not in status.witnesses and status.links.get(name)]
         if status.role == "leader" and status.witnesses and away:

@@ -16,7 +16,10 @@ from .subprocesses import start_child as start_child
 
 
 class _Callable(ModuleType):
-    """Makes this module callable, because importing it replaces the function ``replog.local_cluster``."""
+    """Makes this module callable, so that ``replog.local_cluster(...)`` still starts a cluster after the import.
+
+    Importing the subpackage replaces the function of the same name in the ``replog`` namespace.
+    """
 
     def __call__(self, **arguments: Any) -> AbstractAsyncContextManager[LocalCluster]:
         return local_cluster(**arguments)

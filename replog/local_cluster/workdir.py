@@ -64,8 +64,9 @@ def cluster_in(folder: Path) -> bytes:
 
 
 def is_its_own(folder: Path, node: NodeId) -> bool:
-    """Return whether the directory named after ``node`` is absent or still that node's. ``replog rejoin`` changes its
-    id.
+    """Return whether the data directory named after ``node`` is absent or still belongs to that node.
+
+    It does not after ``replog rejoin``, which gives the directory a new node id.
     """
     directory = folder / node_name(node)
     if not (directory / IDENTITY_FILE).exists():
@@ -119,10 +120,10 @@ def _addresses(nodes: Sequence[NodeId], base_port: int | None) -> dict[NodeId, s
 
 
 def hold_address(address: str, *, is_kept: bool = False) -> ExitStack:
-    """Reserve the port of ``address`` with ``ports.held``, so that a conflict raises ``ConfigError`` before any node
-    starts.
+    """Reserve the TCP port of ``address``, so that a port conflict raises ``ConfigError`` before any node starts.
 
-    ``is_kept`` means that the node must keep this address whatever the base port is. It only changes the advice.
+    ``is_kept`` means that the node must keep this address whatever the base port is. It only changes the error's
+    advice.
     """
     port = split_address(address)[1]
     try:

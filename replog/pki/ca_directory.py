@@ -44,7 +44,7 @@ def holder_folders(folder: Path) -> list[Path]:
 
 
 def holders(folder: Path) -> list[IssuedCertificate]:
-    """Return the certificates of ``holder_folders``, nodes first. Raises ``ConfigError``."""
+    """Load the node and client certificates in ``folder``, nodes first. Raises ``ConfigError`` if one is unreadable."""
     found = [
         IssuedCertificate(one, certificate_in(str(one / FOLDER_FILES["certificate"]))) for one in holder_folders(folder)
     ]

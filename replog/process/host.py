@@ -16,5 +16,5 @@ def dedicate_process() -> None:
 
 
 def is_process_dedicated() -> bool:
-    """Return whether ``dedicate_process`` was called."""
+    """Return whether this process runs only a replica, so that replog may change process-wide settings."""
     return _is_dedicated

@@ -164,7 +164,7 @@ _last_memory_probe: tuple[float, tuple[str, ...]] | None = None
 
 
 def _memory_shortages(age_s_max: float) -> tuple[str, ...]:
-    """Return the result of the last probe if it is younger than ``age_s_max``. Otherwise probe again."""
+    """Describe the memory limits that are too low, reusing a cached result younger than ``age_s_max`` seconds."""
     global _last_memory_probe
     now_s = time.monotonic()
     if _last_memory_probe is None or now_s - _last_memory_probe[0] >= age_s_max:

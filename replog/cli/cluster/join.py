@@ -129,7 +129,7 @@ def _resumable() -> Iterator[None]:
 
 @contextmanager
 def _needing_a_quorum() -> Iterator[None]:
-    """Add disaster recovery advice to ``Unavailable``, because the other nodes may have lost their data too."""
+    """Add disaster recovery advice to an ``Unavailable`` error from the block, as a quorum may have lost its data."""
     try:
         yield
     except Unavailable as error:
@@ -157,7 +157,7 @@ def _undoable(joined: _Joined) -> Iterator[None]:
 
 @attrs.frozen
 class _JoinRequest:
-    """The options given to ``join`` or ``rejoin``."""
+    """The command-line options of ``replog join`` or ``replog rejoin``."""
 
     directory: Path
     address: str
@@ -202,10 +202,9 @@ async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
 
 
 def _check_replaced(members: Members, wanted: _JoinRequest) -> None:
-    """Validate ``--replace`` before anything is created.
+    """Raise ``ConfigError`` if ``--replace`` names a node that is not a member. Runs before anything is created.
 
-    A node that is already removed is accepted only if this directory's node is a voter, as when a completed join is
-    rerun.
+    An already removed node is accepted if the joining node is already a voter, so that a completed join can be rerun.
     """
     from replog.joining.membership_changes import check_known
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity
@@ -256,7 +255,7 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
 
 
 def _predecessor(joined: _Joined) -> str:
-    """Return the voter that the new learner should replace, which is the one with the same address, or ""."""
+    """Return the voter that has the new learner's address and that the learner should replace, or "" if none does."""
     members = joined.members
     address = members.addresses.get(joined.name, "") if joined.name in members.learners else ""
     return next((voter for voter in members.voters if address and members.addresses.get(voter) == address), "")
@@ -265,10 +264,10 @@ def _predecessor(joined: _Joined) -> str:
 def _intact_member(
     directory: Path, members: Members, status: NodeStatus, others: Collection[NodeStatus]
 ) -> _Joined | None:
-    """Return the directory's node if it is a member with an intact log, as in a rerun or a needless rejoin; else None.
+    """Return the directory's node if it is still a member with an intact log and so need not rejoin; else None.
 
-    The directory alone cannot show two faults, so the peers' statuses are checked. The disk was rolled back if its log
-    is shorter than a peer has seen. It was reformatted if the peers reject its incarnation.
+    Two faults show only in the peers' statuses. The disk was rolled back if its log is shorter than a peer has seen. It
+    was reformatted if the peers reject its data directory id (incarnation).
 
     Raises:
         Refused: The directory belongs to another cluster, so its node would never be accepted.

@@ -334,7 +334,7 @@ def _fields(members: Members) -> dict[str, object]:
 
 
 def _seen_fields(report: ClusterReport) -> dict[str, object]:
-    """Return the ``--json`` fields that come from the nodes' statuses. Members that no node reports are omitted."""
+    """Return each member's live status fields for ``--json``, omitting members that no node reports on."""
     from replog.cli.support.cluster_view import shown_fields
 
     return {

@@ -61,7 +61,7 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
 
 
 def fields(observation: ClusterObservation) -> dict[str, Any]:
-    """Return the ``--json`` object for one refresh."""
+    """Return the JSON object that ``replog top --json`` prints for one refresh."""
     import attrs
 
     from replog.cli.support.cluster_view import shown_fields
@@ -92,7 +92,7 @@ def render(observation: ClusterObservation, *, width: int) -> Group:
     answers_ms = _answers_ms(observation)
 
     def column(heading: str, form: str, name: str, drop_order: int, *, of: str = "", per_s: bool = False) -> Column:
-        """Build a column for the activity field ``name``. A cell is a dash if the counter named ``of`` is zero."""
+        """Build a table column for the metric ``name``. It shows a dash for a node whose counter ``of`` is 0."""
 
         def cell(member: Any, _report: Any) -> str:
             status = observation.statuses.get(member.node)

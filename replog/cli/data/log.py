@@ -70,7 +70,9 @@ async def _tail(
 
 
 def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowledged: int) -> tuple[int, int]:
-    """Return the first and last committed slot to print. ``acknowledged`` is the last slot that the leader confirms.
+    """Return the first and last committed slot for ``replog log tail`` to print.
+
+    ``acknowledged`` is the last slot that the leader confirms as committed. The range extends at least that far.
 
     Raises:
         Unavailable: No node responded.

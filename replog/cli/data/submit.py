@@ -113,7 +113,7 @@ class _Printer:
         self.failed_count = 0
 
     def print(self, results: Sequence[object]) -> None:
-        """Print ``results`` up to the first None, which marks a command whose outcome is unknown."""
+        """Print the commands' ``results`` in order, stopping at the first None (a command whose outcome is unknown)."""
         from replog.cli_kit.printing import done
 
         for result in itertools.takewhile(lambda result: result is not None, results):

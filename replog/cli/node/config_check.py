@@ -115,7 +115,10 @@ def _text(value: object) -> str:
 
 
 def problems_with(file: Path, config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    """Yield the problems that would prevent the node from starting here. ``unknown`` comes from ``unknown_hosts``."""
+    """Yield the problems that would prevent the node from starting on this host.
+
+    ``unknown`` maps each address whose DNS lookup failed to the reason.
+    """
     yield from _about_directory(config)
     yield from _about_state_machine(file, config)
     yield from _about_certificate(config)
@@ -165,7 +168,7 @@ def _about_directory(config: ReplicaConfig) -> Iterator[str]:
 
 
 def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
-    """Return the membership: the initial one if the configuration matches it, and otherwise the one in the log."""
+    """Return the initial membership if the configuration lists the same nodes, or else the membership in the log."""
     from contextlib import suppress
 
     from replog.storage.datadir.inspection import inspect
@@ -213,7 +216,11 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
 
 
 def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
-    """Warn of a pending migration, and of connections without TLS that only a migrated directory allows."""
+    """Yield warnings about a data directory that replog's first release created.
+
+    Starting the node migrates such a directory irreversibly. Unlike others, it also lets the node listen on a
+    non-loopback address without TLS.
+    """
     from replog.node.transport.bind_checks import check_exposure
     from replog.storage.datadir.migration import began_in_first_release, is_first_release
 
@@ -229,7 +236,7 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
 
 
 def _numeric(address: str) -> list[str]:
-    """Resolve the host of ``address`` to its IP addresses, or to [] on failure. It was resolved once already."""
+    """Resolve the host of ``address`` to its IP addresses. Return [] if the DNS lookup fails."""
     import socket
 
     from replog.wire.addresses import split_address

@@ -145,7 +145,7 @@ class _Keeper:
         """The progress message of the current key action, or the error of the last one."""
 
     def remarks(self) -> list[str]:
-        """Return status lines about stopped replicas and the current key action."""
+        """Return status lines about stopped replicas and about the action that a key press started, if any."""
         ended = sorted(
             f"{name} {self._describe_exit(name)}; its log: {self._cluster.log_path(name)}"
             for name in {*self._ended_at_s, *self._given_up}

@@ -38,7 +38,7 @@ NEAR_POLLS = 2
 
 
 def look_timeout_s(timeout_s: float) -> float:
-    """Return how long a survey waits for one node, so that two surveys fit into ``timeout_s`` if a node hangs."""
+    """Return the per-node timeout of a status poll, so that two polls fit into ``timeout_s`` even if a node hangs."""
     return min(LOOK_S, timeout_s / (3 * NEAR_POLLS))
 
 

@@ -61,7 +61,7 @@ def state_text(member: MemberReport, report: ClusterReport) -> str:
 
 
 def brief_state(member: MemberReport, report: ClusterReport) -> str:
-    """Return ``state_text`` truncated to ``STATE_CHARS_MAX``. The advice below the table has the full text."""
+    """Return a member's STATE cell, truncated to ``STATE_CHARS_MAX``. The full text appears below the table."""
     text = state_text(member, report)
     return text if len(text) <= STATE_CHARS_MAX else f"{text[: STATE_CHARS_MAX - 3].rstrip()}..."
 

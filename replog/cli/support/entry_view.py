@@ -70,7 +70,7 @@ def _kind(value: SlotValue | None) -> str:
 
 
 def _time(value: SlotValue | None) -> str:
-    """Format a slot's log time, or return a dash if it has none. Only batches have one."""
+    """Format a slot's timestamp, or return a dash if it has none. Only slots with client commands have one."""
     time_ms = getattr(value, "time_ms", None)
     if time_ms is None:
         return "-"

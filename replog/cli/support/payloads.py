@@ -65,7 +65,11 @@ async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
 
 
 def _groups(lines: list[bytes], before: int, *, is_hex: bool) -> Iterator[list[bytes]]:
-    """Yield the decoded ``lines`` as one batch, raising after it at an invalid one. ``before`` counts earlier lines."""
+    """Decode input ``lines`` and yield them as one list of payloads.
+
+    At an invalid line, yield the lines before it and then raise ``ConfigError``. ``before`` is the number of lines
+    already read, for the line number in the error.
+    """
     group: list[bytes] = []
     try:
         for number, line in enumerate(lines, before + 1):

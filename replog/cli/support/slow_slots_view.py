@@ -25,7 +25,7 @@ _DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
 
 
 def answered(observation: ClusterObservation) -> ClusterObservation:
-    """Return ``observation`` unchanged, or raise ``Unavailable`` if no node responded."""
+    """Return the result of a status poll unchanged, or raise ``Unavailable`` if no node responded to it."""
     if not observation.statuses:
         error = Unavailable(f"no node returned its status: {observation.report.summary}.")
         for step in observation.report.next_steps:

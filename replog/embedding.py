@@ -231,7 +231,7 @@ def check_certificate(credentials: Credentials | None, identity: Identity, direc
         return
     own = credentials.own
     if why := identity_mismatch(own.principal, identity.node):
-        raise ConfigError(f"[tls] {directory} belongs to {node_name(identity.node)}, but {why}.")
+        raise ConfigError(f"[tls] wrong certificate: {directory} belongs to {node_name(identity.node)}, but {why}.")
     if cluster_bytes(own.cluster) != identity.cluster:
         raise ConfigError(
             f"[tls] the certificate is for cluster {own.cluster}, and {directory} belongs to {identity.cluster.hex()}; "
@@ -350,7 +350,10 @@ class EmbeddedReplica:
             raise Unavailable(f"{REASON}; use a linearizable read, which another node answers.")
         while (answered := self._node.answer_stale(payload_checked(request, "request"))) is None:
             if trio.current_time() >= deadline_s:
-                raise Unavailable("this replica is still in the middle of a slot; retry, or use a longer timeout.")
+                raise Unavailable(
+                    "the stale query timed out because this replica is still in the middle of a slot (applying its "
+                    "commands); retry, or use a longer timeout."
+                )
             await trio.lowlevel.checkpoint()
             self._client._check_usable()  # The replica may have been closed meanwhile.
         answer, is_failed = answered

@@ -455,7 +455,8 @@ class Client:
             return members
         if members.version > version:
             raise OutcomeUnknown.of_request(
-                f"the membership is at version {members.version} now: check whether version {version} was this change."
+                "cannot confirm the membership change, because a later change was already committed. The membership "
+                f"is at version {members.version} now: check whether version {version} was this change."
             )
         raise lost_to_another(version)
 

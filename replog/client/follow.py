@@ -206,7 +206,9 @@ class Follower:
                     for entry in message.entries:
                         due = self._next_slot if delivered is None else delivered.slot
                         if entry.slot != due:
-                            raise FrameError(f"received slot {entry.slot}, expected slot {due}")
+                            raise FrameError(
+                                f"the node sent the log out of order: received slot {entry.slot}, expected slot {due}"
+                            )
                         if delivered is not None:
                             _check_same(entry, delivered)
                             delivered = None
@@ -217,8 +219,8 @@ class Follower:
     def _check_genesis(self, reported: str) -> None:
         if self.genesis not in ("", reported):
             raise ClusterReplaced(
-                "the log has a different genesis than the one read so far: the cluster was restored or recreated. "
-                "Rebuild any data derived from the old log."
+                "cannot follow the log: it has a different genesis than the one read so far (the genesis is the log's "
+                "unique id), so the cluster was restored or recreated. Rebuild any data derived from the old log."
             )
         self.genesis = reported
 

@@ -285,7 +285,9 @@ async def ask_transfer(
         raise OutcomeUnknown.of_request(f"{address} did not confirm the leadership transfer: {answer.problem}.")
     match _reply(answer):
         case NotLeader(leader=leader):
-            raise Refused(f"{address} does not lead{f'; n{leader} does' if leader else ''}.")
+            raise Refused(
+                f"cannot transfer leadership: {address} does not lead{f'; n{leader} does' if leader else ''}."
+            )
         case TransferAnswer(is_accepted=False, reason=reason):
             raise Refused(f"leadership was not handed over: {reason}")
 

@@ -269,12 +269,12 @@ class ReplicaConfig:
         if self.node.command_bytes_max >= batch_bytes_max:
             raise ValueError(
                 f"[node] command_bytes_max ({self.node.command_bytes_max}) must be below [paxos] batch_bytes_max "
-                f"({batch_bytes_max}): a command travels in a batch"
+                f"({batch_bytes_max}), because each command must fit in one batch"
             )
         if self.transport.client_payload_bytes_max <= batch_bytes_max:
             raise ValueError(
                 f"[transport] client_payload_bytes_max ({self.transport.client_payload_bytes_max}) must be above "
-                f"[paxos] batch_bytes_max ({batch_bytes_max}): a client's largest submission must get through"
+                f"[paxos] batch_bytes_max ({batch_bytes_max}), because a client may send a full batch in one frame"
             )
         self._check_frames()
 
@@ -285,10 +285,11 @@ class ReplicaConfig:
         if self.transport.peer_payload_bytes_max < needed:
             raise ValueError(
                 f"[transport] peer_payload_bytes_max ({self.transport.peer_payload_bytes_max}) must be at least "
-                f"{needed}: [paxos] window_bytes and piece_bytes_max ({frame_bytes}) may come in one frame"
+                f"{needed}, because a peer may send the larger of [paxos] window_bytes and piece_bytes_max "
+                f"({frame_bytes}) in one frame"
             )
         if self.node.state_piece_bytes > frame_bytes:
             raise ValueError(
                 f"[node] state_piece_bytes ({self.node.state_piece_bytes}) must not be above [paxos] window_bytes and "
-                f"piece_bytes_max ({frame_bytes}): other nodes need not take more in one frame"
+                f"piece_bytes_max ({frame_bytes}), because other nodes may reject a larger snapshot chunk"
             )

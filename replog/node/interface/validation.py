@@ -59,13 +59,15 @@ def check_client_messages(messages: Iterable[ClientMessage]) -> None:
         elif type(message) is ChangeMembersRequest:
             described += len(message.described)
     if described > DESCRIBED_MAX:
-        raise FrameError(f"a frame describes {described:,} members; the limit is {DESCRIBED_MAX:,}")
+        raise FrameError(
+            f"a client's frame lists {described:,} members in membership changes; the limit is {DESCRIBED_MAX:,}"
+        )
 
 
 def check_query(query: Query) -> None:
     """Raise ``FrameError`` if the query's request ids overflow 64 bits."""
     if query.first_id > ID_MAX - len(query.requests):
-        raise FrameError("the request ids of a query do not fit 64 bits")
+        raise FrameError("invalid Query message: its request ids do not fit in 64 bits")
 
 
 class BallotBound:

@@ -222,4 +222,4 @@ def read_frames(path: Path) -> Iterator[Beginning | Turn]:
     except OSError as error:
         raise ConfigError(f"{path} can't be read: {error.strerror}.") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{path} was written by another release: {error}.") from error
+        raise ConfigError(f"the recording {path} can't be decoded; another release wrote it: {error}.") from error

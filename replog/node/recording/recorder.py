@@ -269,7 +269,7 @@ class _Files:
                 _move(self._named(suffix), self._named(BEFORE + suffix))
             self._open("", self._bytes_max // 2)
         except OSError as error:
-            raise ConfigError(f"the record {self._path} can't be written: {error.strerror}.") from error
+            raise ConfigError(f"the recording {self._path} can't be written: {error.strerror}.") from error
         self.write(frame)
 
     def write(self, frame: bytes) -> None:

@@ -57,7 +57,7 @@ class TlsPolicy:
                 raise Untrusted(str(error)) from error
         elif self.credentials.is_required:
             await _refuse(link, TLS_ONLY)
-            raise Untrusted("it speaks no TLS, and [tls] mode is required here: give it a certificate")
+            raise Untrusted("the caller connected without TLS, but [tls] mode is required here: give it a certificate")
 
     async def on_dialled(self, link: Link, peer: NodeId) -> None:
         """Secure a connection that this node dialed, and verify that ``peer`` answered.

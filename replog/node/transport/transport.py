@@ -283,7 +283,7 @@ class Transport:
                 link.write(encode_frame(Kind.HELLO, hello_of(self._handler.welcome("", node=peer), peer)))
                 frames = await link.receive()
             if frames[0][0] is not Kind.WELCOME:
-                raise FrameError("the peer's first frame was not a Welcome")
+                raise FrameError("the handshake failed: the peer's first frame was not a Welcome message")
             welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
             refusal = self._refusal_of(peer, welcome)
             if refusal:
@@ -390,7 +390,7 @@ class Transport:
                 welcome = decode_payload(Kind.WELCOME, payload, Welcome)
                 if refusal := self._refusal_of(peer, welcome):
                     self._link_log.of_peer("refused", peer, refusal, is_warning=True)
-                    raise LinkClosed("one end refused the other")
+                    raise LinkClosed("the peer connection was closed because one end refused the other's handshake")
                 link.lineage = welcome.lineage
             if messages:
                 self._handler.on_peer_messages(peer, messages)

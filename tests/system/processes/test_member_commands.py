@@ -89,7 +89,11 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
         operator = Operator(cluster, replog)
         calls = [
             (["remove", "n3", "--if-version", "7"], 4, "version 1, not 7"),
-            (["add", f"n4={cluster.endpoint('n1').replace('127.0.0.1', 'localhost')}"], 4, "n1 answers at localhost"),
+            (
+                ["add", f"n4={cluster.endpoint('n1').replace('127.0.0.1', 'localhost')}"],
+                4,
+                "n1 already answers at localhost",
+            ),
             (["promote", "n4"], 2, "n4 is not a member"),
             (["promote"], 2, "name a learner to promote"),
             (["replace", "n1", "n2"], 2, "because it is already a voter"),
@@ -277,7 +281,7 @@ async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) ->
         operator = Operator(cluster, replog)
         other_name = cluster.endpoint("n2").replace("127.0.0.1", "localhost")
         taken = await operator("join", str(tmp_path / "new"), "--address", other_name, "--learner")
-        assert (taken.code, f"n2 answers at {other_name}" in taken.err) == (4, True), taken.err
+        assert (taken.code, f"n2 already answers at {other_name}" in taken.err) == (4, True), taken.err
         assert not any((tmp_path / "new").iterdir())
         cluster.kill("n3")
         assert await cluster.leader() != "n3"  # status says that nothing can be written while one is elected

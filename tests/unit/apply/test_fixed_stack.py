@@ -206,14 +206,14 @@ def test_who_is_interrupted_while_asking_leaves_nothing_to_the_next_call(monkeyp
     """A handler runs as soon as a call of C has returned, so also between asking and waiting."""
     assert call_in_thread(lambda: 1) == 1
     assert fixed_stack._thread is not None
-    asked = fixed_stack._thread._asked
+    asked = fixed_stack._thread._requested
 
     class Struck:
         def release(self) -> None:
             asked.release()
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(fixed_stack._thread, "_asked", Struck())
+    monkeypatch.setattr(fixed_stack._thread, "_requested", Struck())
     with pytest.raises(KeyboardInterrupt):
         call_in_thread(lambda: 2)
     assert call_in_thread(lambda: 3) == 3

@@ -54,5 +54,5 @@ def test_another_state_has_more_than_one_cause(quick_path: Path) -> None:
     life.slot(life.commands(4, b"a"))
     life.slot(life.commands(5, b"a"))
     write_archive(quick_path / "own", life.log, {Slot(5): "00" * 32})
-    with pytest.raises(Refused, match=r"--state-machine.*two clusters"):
+    with pytest.raises(Refused, match=r"--state-machine.*the logs of both"):
         restored(path, quick_path / "own")

@@ -124,7 +124,9 @@ class FollowedLog(Iterator[LogEntry]):
 
     @property
     def genesis(self) -> str:
-        """The identity of the log. Pass it to ``Client.follow`` when resuming."""
+        """The unique id of this log. Pass it to ``Client.follow`` when resuming, to detect a restored or recreated
+        cluster.
+        """
         return self._entries.genesis
 
     def __next__(self) -> LogEntry:
@@ -142,9 +144,10 @@ class FollowedLog(Iterator[LogEntry]):
             self._is_read = False
 
     async def _step(self) -> LogEntry:
-        """Return the next entry. This runs in the client's thread, where signal handlers never run.
+        """Return the next log entry. This runs in the client's background thread, where signal handlers cannot
+        interrupt it.
 
-        The lock makes it wait for an earlier step whose caller was interrupted.
+        A lock makes it wait for any earlier fetch that is still running because its caller was interrupted.
         """
         async with self._step_lock:
             if self._undelivered is None:

@@ -252,8 +252,9 @@ _PERMANENT_BIND_ADVICE = {
 
 
 async def _listen(of: Node) -> Sequence[trio.SocketListener]:
-    """Open the node's listeners. A removed node without an address opens none; its outgoing connections tell it of the
-    removal.
+    """Open the node's listening sockets.
+
+    A removed node that has no address opens none. It learns of its removal over its outgoing connections.
 
     Raises:
         ConfigError: The listeners would accept unauthenticated remote clients, and ``insecure`` is not set.
@@ -376,7 +377,10 @@ class EmbeddedReplica:
 
 
 async def _run_logged(config: ReplicaConfig, machine: StateMachine, *, task_status: trio.TaskStatus[Node]) -> None:
-    """Run the replica and log a failure immediately. A block that waits for a thread sees the exception late."""
+    """Run the replica, and log its failure immediately.
+
+    The exception itself can reach the program late, if the ``async with`` block is waiting for a thread.
+    """
     try:
         await run_replica(config, machine, task_status=task_status)
     except Exception as error:

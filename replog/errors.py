@@ -30,7 +30,7 @@ class ReplogError(Exception):
 
     @property
     def is_transient(self) -> bool:
-        """Whether this startup failure may clear by itself. An alias of ``may_pass``."""
+        """Whether this startup failure may clear by itself, so that a restart can succeed. An alias of ``may_pass``."""
         return self.may_pass
 
     @is_transient.setter
@@ -38,7 +38,7 @@ class ReplogError(Exception):
         self.may_pass = value
 
     def passing(self) -> Self:
-        """Mark this error as transient and return it."""
+        """Mark this error as transient, so that restarting the replica may succeed, and return it."""
         self.may_pass = True
         return self
 
@@ -74,7 +74,9 @@ class StorageFull(ReplogError):
 
 
 class Refused(ReplogError):
-    """A request was refused, for example because of a wrong cluster, node, incarnation or format. See the message."""
+    """A request was refused, for example because it reached the wrong cluster, node or data directory, or an
+    unsupported format. The message gives the reason.
+    """
 
     exit_code = 4
 

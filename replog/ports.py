@@ -36,7 +36,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def held(port: int) -> ExitStack:
-    """Reserve a port on 127.0.0.1 until the returned stack is closed. Also available as ``reserve_port``.
+    """Reserve a port on 127.0.0.1 until the returned ``ExitStack`` is closed. Also available as ``reserve_port``.
 
     ``free_ports`` skips a reserved port, but a server that sets ``SO_REUSEADDR`` can listen on it.
 

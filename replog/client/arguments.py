@@ -26,7 +26,7 @@ LEFT = "this client was closed: its block has ended, or the result of connect() 
 
 
 def not_shared(_client: object) -> NoReturn:
-    """Reject pickling and copying (a client's ``__reduce__``). A copy has no event loop and would hang."""
+    """Raise ``TypeError`` when a client is pickled or copied. The copy would have no event loop and would hang."""
     raise TypeError("a client can't be pickled or copied: create one in each process")
 
 
@@ -150,7 +150,7 @@ def incarnation_checked(text: str) -> bytes:
 
 
 def genesis_checked(genesis: str) -> str:
-    """Validate a log's genesis id, as found in ``NodeStatus.genesis``."""
+    """Check that ``genesis``, the unique id of a log (``NodeStatus.genesis``), is a string, and return it."""
     if not isinstance(genesis, str):
         raise TypeError(f"genesis must be a str, as in NodeStatus.genesis, not {type(genesis).__name__}")
     return str.__str__(genesis)

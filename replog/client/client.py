@@ -441,7 +441,11 @@ class Client:
     # --- membership changes ---
 
     async def _leader_version(self, deadline_s: float) -> int:
-        """Return the leader's membership version, which it reports when it refuses a dry run without voters."""
+        """Return the leader's current membership version.
+
+        The client sends a deliberately invalid dry-run change, with no voters. The leader's refusal includes the
+        version.
+        """
         probe = ChangeMembersRequest(self._io_loop.reads.take_id(), (), is_dry_run=True)
         return (await self._ask(AdminRequest(probe, deadline_s), ChangeMembersAnswer)).version
 
@@ -449,7 +453,11 @@ class Client:
         return members_of(await self._report(deadline_s))
 
     async def _await_version(self, asked: ChangeRequest, version: int, deadline_s: float, backoff: Backoff) -> Members:
-        """Wait until ``version`` is chosen, and return the members if they are the requested ones."""
+        """Wait until membership ``version`` is committed, and return the members if they match the requested change.
+
+        Raise ``ChangeRefused`` if a concurrent change took that version, or ``OutcomeUnknown`` if that cannot be
+        determined.
+        """
         members = await self._await_members(asked, version, deadline_s, backoff)
         if asked.is_dry_run or asked.is_in(members):
             return members
@@ -461,9 +469,10 @@ class Client:
         raise lost_to_another(version)
 
     async def _await_members(self, asked: ChangeRequest, version: int, deadline_s: float, backoff: Backoff) -> Members:
-        """Wait for members of at least ``version``, and resubmit the change whenever a leader has dropped it.
+        """Wait until the membership reaches ``version``, and resubmit the change whenever a new leader has dropped it.
 
-        Every failure is ``OutcomeUnknown``, even a refusal: a later leader may still choose the first proposal.
+        Every failure raises ``OutcomeUnknown``, even a refusal, because a later leader may still commit the first
+        proposal.
         """
         proposed = f"membership version {version} was proposed, but is not in the log yet: check the members"
         obstacle, probe_timeout_s = "", _PROBE_TIMEOUT_S
@@ -487,9 +496,10 @@ class Client:
         return members
 
     async def _resubmit(self, asked: ChangeRequest, deadline_s: float) -> ChangeMembersAnswer:
-        """Submit the change again if the leader's ballot has no proposal for it.
+        """Resubmit a membership change if the current leader has no proposal for it in progress.
 
-        A dry run finds that out: a leader refuses it while a change is open. Dry runs stay out of the audit log.
+        The client checks with a dry run, which a leader refuses while a change is in progress. Dry runs are not written
+        to the audit log.
         """
         probe = attrs.evolve(asked, is_dry_run=True).request(self._io_loop.reads.take_id())
         answer = await self._ask(AdminRequest(probe, deadline_s), ChangeMembersAnswer)

@@ -23,7 +23,9 @@ LONGER_TIMES_MAX = 4
 
 
 class TimedDial(Protocol):
-    """``replog.net.dial.dial`` with the client name and credentials already bound."""
+    """A callable that connects to a node and performs the handshake, with the client name and credentials already
+    bound.
+    """
 
     async def __call__(self, address: str, cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]: ...
 

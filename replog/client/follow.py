@@ -55,7 +55,7 @@ class Follower:
 
     Args:
         first: The first slot to read.
-        genesis: The expected genesis (see ``FollowedLog``). If empty, the first one reported is accepted.
+        genesis: The unique id of the expected log. If empty, the first id that a node reports is accepted.
     """
 
     def __init__(self, endpoints: Endpoints, options: ClientOptions, dial: Dial, first: int, genesis: str) -> None:
@@ -92,10 +92,10 @@ class Follower:
     async def entries(self, cluster: bytes) -> AsyncGenerator[LogEntry, None]:
         """Yield log entries in slot order, forever. ``cluster`` is the required cluster id, or empty to accept any.
 
-        After a step raises or is cancelled, the caller creates a new generator. Its timeout starts afresh if a node
-        completed the handshake, because a quiet node may simply have an idle log. Time without any handshake
-        accumulates across steps, so a caller that polls with short timeouts still learns of an outage. A connection
-        attempt that was cut short by cancellation does not count, because the node may be healthy but distant.
+        After an iteration raises or is cancelled, the caller creates a new generator. The time spent without reaching a
+        node carries over to it, so a caller that polls with short timeouts still learns of an outage. A completed
+        handshake resets that time, because a quiet node may simply have an idle log. A connection attempt that was cut
+        short by cancellation does not count, because the node may be healthy but distant.
         """
         self._cluster = cluster
         self._waiting_since_s = None
@@ -124,8 +124,9 @@ class Follower:
             raise Unavailable("cannot follow the log: this client was closed.")
 
     def _on_compacted(self, address: str, gone: _SlotsCompacted) -> None:
-        """Record that a node has compacted the next slot. Raises ``Compacted`` once every node has done so or has
-        failed.
+        """Record that a node can no longer serve the next slot, because it has compacted its log.
+
+        Raises ``Compacted`` once every node has either compacted that slot or failed.
         """
         # Only the previously delivered entry was compacted, and the next slot is still available.
         if gone.through < self._next_slot:
@@ -183,7 +184,7 @@ class Follower:
             await anyio.sleep(self._backoff.next_s())
 
     async def _read(self, link: Link, address: str) -> AsyncGenerator[LogEntry, None]:
-        """Yield the entries received on one connection, and grant more credit as they are consumed."""
+        """Yield the log entries received on one connection, and request more as they are consumed (flow control)."""
         delivered = self._last_delivered
         _send(link, Follow(Slot(self._next_slot) if delivered is None else delivered.slot, CREDIT_SLOTS))
         silence = IdleDetector(self._options, self._patience)
@@ -332,7 +333,10 @@ class _SlotsCompacted(Exception):
 
 
 def _check_same(entry: LogEntry, delivered: LogEntry) -> None:
-    """Raise ``ClusterReplaced`` if a re-read entry differs from the one that was delivered for the same slot."""
+    """Raise ``ClusterReplaced`` if an entry that was read again after a reconnect differs from the one delivered.
+
+    A committed entry never changes, so a difference means that the cluster was recreated.
+    """
     if entry.value != delivered.value:
         raise ClusterReplaced(
             f"the entry in slot {entry.slot} has changed: the cluster was recreated under the same name. "

@@ -163,13 +163,13 @@ def wanted(
 
 
 def lost_to_another(version: int) -> ChangeRefused:
-    """Return the error for a change that was not made because a concurrent change committed ``version``."""
+    """Return the error for a membership change that failed because a concurrent change was committed as ``version``."""
     message = f"not done: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
     return ChangeRefused(message, code=LOST_TO_ANOTHER)
 
 
 def advice_for(code: str) -> str:
-    """Return the advice for a refusal code. A newer release may send codes that this one does not know."""
+    """Return the advice for a refused membership change. A newer release may send an unknown refusal code."""
     return next((step for known, step in REFUSAL_STEPS.items() if known.value == code), "see the leader's log")
 
 

@@ -98,10 +98,10 @@ class TracedClient(Client):
 
 
 def parts(timing: Timing, began_ns: int, ended_ns: int) -> dict[str, tuple[int, int]]:
-    """Estimate the start and end of each of the leader's stages, in nanoseconds on the caller's clock.
+    """Estimate when each latency stage at the leader (queue, log write, quorum, apply) began and ended.
 
-    The leader reports only durations, so the network delay is assumed to be equal in both directions. Queueing time
-    from before the call began is cut off.
+    The times are in nanoseconds on the caller's clock. The leader reports only durations, so the network delay is
+    assumed to be equal in both directions. Queueing time from before the call began is cut off.
     """
     lengths_s = (timing.queue_s, timing.log_write_s, timing.quorum_s, timing.apply_s)
     lengths_ns = [int(1e9 * seconds) for seconds in lengths_s]

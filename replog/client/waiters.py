@@ -43,7 +43,11 @@ class Parked:
 
 
 class ParkedCall(Call):
-    """A ``Call`` that a task can wait on. It adds the interface of ``Parked``, so that ``Call`` needs no event loop."""
+    """A pending ``submit`` call on which the calling task sleeps until the replies arrive.
+
+    The waiting interface (``Parked``) is added here so that the base class ``Call`` stays independent of the event
+    loop.
+    """
 
     __slots__ = ("waiter",)
 
@@ -117,7 +121,9 @@ class TrioLoop:
         scope = trio.CancelScope(shield=True)  # A cancelled block may still make calls from a shielded scope.
 
         async def run_interruptibly() -> None:
-            """Run the background task, and forward ``KeyboardInterrupt`` and ``SystemExit`` to the program's block."""
+            """Run the client's background task, and re-raise its ``KeyboardInterrupt`` or ``SystemExit`` in the
+            caller's ``async with`` block.
+            """
             nonlocal interruption
             try:
                 with scope:
@@ -181,8 +187,9 @@ class AsyncioLoop:
 
 
 class _BackgroundTask(AbstractAsyncContextManager[None]):
-    """Implements ``Loop.beside`` for asyncio. It is a class because asyncio closes async generators concurrently at
-    shutdown.
+    """The context manager that runs the client's background task under asyncio (``Loop.beside``).
+
+    It is a class, not a generator, because asyncio closes all async generators concurrently at shutdown.
     """
 
     def __init__(self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]) -> None:

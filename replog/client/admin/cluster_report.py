@@ -85,7 +85,7 @@ class MembersReport:
 
 @attrs.frozen(kw_only=True)
 class SavedReport:
-    """The cluster's latest backup, archive progress and restore origin. The fields are those of ``NodeStatus``."""
+    """The time of the cluster's latest backup, the last archived slot, and the backup that it was restored from."""
 
     backup_time_ms: int = 0
     archived_through: int = 0
@@ -153,7 +153,10 @@ def judge(
 
 
 def _contradictions(members: Sequence[MemberReport]) -> list[str]:
-    """Return a message if some nodes' states differ and no majority shares one, so that no reply can be trusted."""
+    """Return a message if the replicas' states have diverged and no majority shares one state.
+
+    In that case no replica's replies can be trusted.
+    """
     contradicted = [member.node for member in members if member.is_contradicted]
     return (
         [f"{' and '.join(contradicted)} can't say whose state is right: no answer can be trusted"]
@@ -170,7 +173,10 @@ def _rival_histories(standing: QuorumAnalysis) -> list[str]:
 
 
 def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
-    """Return the advice for a cluster that lost its quorum to reformatting. It replaces all other advice."""
+    """Return the operator advice for a cluster that lost its quorum because data directories were reformatted.
+
+    The list is empty for any other cluster. If it is not, it replaces all other advice.
+    """
     section = 'see "a majority was formatted again" in docs/OPERATING.md'
     if rivals := " and ".join(member.node for member in standing.rivals):
         return [
@@ -302,7 +308,10 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
 
 
 def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
-    """Describe a member's lag if it is a problem. A new learner may lag far behind as long as it makes progress."""
+    """Describe how far a member lags behind the log, or return an empty string if its lag is acceptable.
+
+    A new learner may lag far behind as long as it makes progress.
+    """
     lag = lag_of(member, members)
     if member.is_left_behind and member.is_voter:
         return f"{member.node} is too far behind to vote ({lag:,} {_plural(lag, 'slot')})"
@@ -312,8 +321,9 @@ def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
 
 
 def _not_following(standing: QuorumAnalysis) -> Iterator[str]:
-    """Yield a message for each member that is connected to the leader but does not follow it. A snapshot transfer
-    excuses that.
+    """Yield a message for each member that is connected to the leader but does not recognize it as leader.
+
+    Members that are fetching a snapshot, or checking their disk for a rollback, are not reported.
     """
     leader = standing.leader
     if leader is None:
@@ -360,7 +370,10 @@ def _states(up: Sequence[MemberReport]) -> list[tuple[str, int, str]]:
 
 
 def _divergence_advice(standing: QuorumAnalysis) -> str:
-    """Explain whether the divergent node will exit by itself. That requires a quorum with another state."""
+    """Tell the operator whether a node whose state has diverged will exit by itself.
+
+    It exits only if a quorum of voters agrees on a different state.
+    """
     seen, possible = agreeing(_states([member for member in standing.members if member.up and member.is_voter]))
     if seen >= standing.quorum:
         return "the divergent node exits at the next state comparison"

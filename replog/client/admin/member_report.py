@@ -24,7 +24,7 @@ class MemberReport:
         digest: The running digest of the state at ``applied_through``, in hex.
         is_quota_full: Storage is full because the log reached ``[log] bytes_max``, not because of the disk.
         is_address_space_full: Storage is full because the process has no address space for a larger state map.
-        is_voting: False for a voter that abstains because it cannot trust its disk (P9, P10).
+        is_voting: False for a voter that has stopped voting because it cannot trust its disk (P9, P10).
         is_doubted: The node's disk may have been rolled back. It ignores its peers until that is resolved (P9).
         is_left_behind: The node cannot vote on new slots until it has caught up.
         is_contradicted: The node's state differs from other voters', and no majority is known to share it.
@@ -44,9 +44,9 @@ class MemberReport:
         admin_address: The address of the node's status page and metrics; empty if they are disabled.
         is_refusing: A process answers at the address but rejects this client, so the node's state is unknown.
         is_reformatted: The node answers from a reformatted data directory, so it counts as down.
-        awaited_peers: The peers that it must try before it votes, because it started with an empty log.
+        awaited_peers: The peers that the node must try to contact before it votes, because its log was empty at start.
         is_namesake: The node belongs to another cluster with the same name.
-        disowned: The nodes that answer with a different incarnation than this node has recorded for them.
+        disowned: The nodes that answer with a different data directory id than this node has recorded for them.
     """
 
     node: str

@@ -100,7 +100,11 @@ class Connectivity:
         return any(len(neighbours[hub] - lost) >= self.quorum for hub in hubs if hub not in lost)
 
     def _survives_at_least(self, sizes: Sequence[int]) -> int:
-        """Return a lower bound: f failures are survived if more than f hubs keep a quorum after losing f neighbours."""
+        """Return a lower bound on the voter failures that the cluster survives, when an exact search is too expensive.
+
+        ``sizes`` holds, for each possible leader, the number of voters that it reaches, including itself. The cluster
+        survives f failures if more than f possible leaders still reach a quorum after losing f peers.
+        """
         count = -1
         while sum(size - (count + 1) >= self.quorum for size in sizes) > count + 1:
             count += 1
@@ -158,8 +162,9 @@ class QuorumAnalysis:
 
     @property
     def hidden(self) -> int:
-        """The number of voters that are running but cannot be polled: they reject this client, or only peers reach
-        them.
+        """The number of voters that are running but cannot be polled.
+
+        They either reject this client or are reachable only by their peers.
         """
         return sum(member.is_voter and (member.is_refusing or self.is_heard(member)) for member in self.members)
 
@@ -169,7 +174,7 @@ class QuorumAnalysis:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether no quorum is visible, but the voters that cannot be polled could complete one."""
+        """Whether the cluster may have a quorum that this client cannot see, because some voters cannot be polled."""
         return self.spare < 0 < self.hidden and self.up + self.hidden >= self.quorum
 
     @property
@@ -191,16 +196,23 @@ class QuorumAnalysis:
 
     @property
     def reformatted(self) -> list[str]:
-        """The voters that answer from a directory that was formatted anew."""
+        """The names of the voters whose data directory was reformatted, and which have therefore lost their data."""
         return [member.node for member in self.members if member.is_voter and member.is_reformatted]
 
     @property
     def rivals(self) -> list[MemberReport]:
-        """The nodes with another history that know a quorum of this cluster's voters by other incarnations."""
+        """The nodes that may hold the original data of a cluster whose majority was reformatted.
+
+        They have the same cluster name but a different log, and have recorded other data directory ids for a quorum of
+        this cluster's voters.
+        """
         return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
 
     def recovery_advice(self, voter: MemberReport) -> str:
-        """Return the advice for a running voter that abstains. Rejoining requires a quorum of the other voters."""
+        """Return the operator advice for a voter that is running but has stopped voting.
+
+        ``replog rejoin`` can repair it only while the other voters form a quorum.
+        """
         if voter.awaited_peers:
             return f"wait a few seconds, and start or resume {' and '.join(voter.awaited_peers)}"
         if voter.is_doubted:

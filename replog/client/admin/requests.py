@@ -138,7 +138,11 @@ async def ask_cluster(
 
 
 async def ask_compatibility(address: str, *, tls: TlsChoice = None) -> dict[str, str]:
-    """Return the compatibility parameters from a node's handshake. Raises ``Unavailable``."""
+    """Return the compatibility parameters that a node announces in its handshake, by name.
+
+    Raises:
+        Unavailable: The node did not answer.
+    """
     answer = await ask(address, Ping(1), Pong, timeout_s=TIMEOUT_S, tls=tls)
     _reply(answer)
     assert answer.welcome is not None, answer
@@ -209,10 +213,11 @@ async def ask_query(
 
 
 async def ask_position(at_least: int, members: Iterable[str], cluster_id: str, *, tls: TlsChoice = None) -> int | None:
-    """Return a slot that the cluster has reached, or None if that cannot be determined.
+    """Return how far the cluster's log has advanced, to check whether it has reached slot ``at_least``.
 
-    If a node has applied slot ``at_least``, the result is the highest applied slot. Otherwise the nodes may be lagging
-    or the log may be shorter, so the result is that of ``ask_acknowledged``, which takes the same other arguments.
+    If a node has applied that slot, the result is the highest applied slot. Otherwise the nodes may just be lagging, so
+    a linearizable read asks the leader for its applied slot; the result is None if no leader answers. The other
+    arguments are those of ``ask_acknowledged``.
     """
     own = await _ask_own(members, cluster_id, tls)
     applied_through = max((status.applied_through for status in own.values()), default=0)

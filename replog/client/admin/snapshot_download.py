@@ -82,7 +82,7 @@ class StateReader:
             raise Unavailable(f"the snapshot download from {self._address} has stalled: {problem}.")
 
     def _request_next(self, link: Link) -> None:
-        """Request only the next missing chunk. Pipelining starts once its size is known."""
+        """Request only the next missing snapshot chunk. Further chunks are requested once the chunk size is known."""
         self._requested_to = 0
         self._write(link, self._position)
 
@@ -128,7 +128,10 @@ class StateReader:
         self._request_next(link)
 
     def _accept(self, piece: StatePiece) -> bool:
-        """Accept a chunk if it is the next one, and return whether it was. A repeated request produces duplicates."""
+        """Accept a snapshot chunk if it is the next one expected, and return whether it was accepted.
+
+        Duplicates, which a repeated request produces, are ignored.
+        """
         is_other = piece.snapshot != self.snapshot
         if is_other:
             self._requested_to = 0

@@ -48,7 +48,10 @@ async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice |
 
 
 def _needs_second_poll(member: MemberReport, members: Sequence[MemberReport]) -> bool:
-    """Return whether a member's state is inconclusive: it lags but may be advancing, or it may have only just hung."""
+    """Return whether one poll is not enough to judge a member's health.
+
+    A lagging member may be catching up, and one that only its peers still report as connected may have just hung.
+    """
     return bool(connected_peers_of(member, members) or (member.up and member.belongs and lag_of(member, members)))
 
 
@@ -158,7 +161,10 @@ class _PollResult:
 
 
 def _separate_namesakes(views: Sequence[_PollResult]) -> Sequence[_PollResult]:
-    """If two clusters share an id, give the placeholder id to the one with fewer responding nodes."""
+    """Tell apart two clusters that have the same name, and therefore the same id.
+
+    The nodes of the cluster with fewer responding nodes get a placeholder id, so that they are reported as foreign.
+    """
     found = [view for view in views if view.node and view.lineage != UNKNOWN]
     others = [[other for other in found if one.differs_from(other)] for one in found]
     strangers = min(filter(None, others), key=len, default=[])  # A node without a genesis yet matches both clusters.
@@ -265,7 +271,9 @@ class _ClusterFacts:
         )
 
     def disowned_by(self, status: NodeStatus) -> tuple[str, ...]:
-        """Return the nodes of this cluster that ``status`` knows by another incarnation."""
+        """Return the nodes whose data directory id differs from the one that the sender of ``status`` recorded for
+        them.
+        """
         known = status.met | status.incarnations
         answered = {view.node: view.status.incarnation for view in self.own if view.status}
         return tuple(name for name, found in sorted(answered.items()) if known.get(name, found) != found)
@@ -313,7 +321,9 @@ def _saved(statuses: Sequence[NodeStatus]) -> SavedReport:
 
 
 def _absent(view: _PollResult, known: _ClusterFacts) -> Iterator[MemberReport]:
-    """Yield a down row for a member whose address is served by another node, unless the member answered elsewhere."""
+    """Yield a status row that marks a member as down if a different node answers at its address and it answered nowhere
+    else.
+    """
     name = known.names.get(view.address, "")
     if not view.node or not name or known.has_answered(name):
         return
@@ -328,7 +338,7 @@ def _absent(view: _PollResult, known: _ClusterFacts) -> Iterator[MemberReport]:
 
 
 def _displaced(rows: dict[tuple[str, str], MemberReport], known: _ClusterFacts) -> Iterator[MemberReport]:
-    """Yield a down row for each missing member whose address has been reassigned to its replacement."""
+    """Yield a "down" status row for each missing member whose address now belongs to the node that replaced it."""
     seen = {row.node for row in rows.values()}
     for name in (*known.membership.voters, *known.membership.learners):
         address = next((view.members[name] for view in known.own if name in view.members), "")
@@ -355,13 +365,17 @@ def _with_progress(row: MemberReport, earlier: ClusterReport | None) -> MemberRe
 
 
 def _is_former_member(row: MemberReport, known: _ClusterFacts) -> bool:
-    """Return whether a down row is for a non-member. After a membership change, an unknown address counts as one."""
+    """Return whether the status row of an unresponsive address describes a node that is not a member.
+
+    Once the membership has changed, an address with no known node name is assumed to be a former member's.
+    """
     return not row.belongs or (row.node == UNNAMED and known.membership.version > 1)
 
 
 def _without_duplicates(rows: dict[tuple[str, str], MemberReport], known: _ClusterFacts) -> list[MemberReport]:
-    """Drop the rows of unresponsive addresses that belong to a node that answered elsewhere, or are DNS aliases of a
-    member.
+    """Return the status rows with each node listed once.
+
+    An unresponsive address is dropped if its node answered at another address, or if it is a DNS alias of a member.
     """
     taken = {place for address in known.names for place in _resolved(address)}
     return [
@@ -380,7 +394,10 @@ def _resolved(address: str) -> set[tuple[str, int]]:
 
 
 def is_incarnation_accepted(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
-    """Return whether a peer accepts this incarnation for node ``name``, or no peer has met the node (P9).
+    """Return whether node ``name`` runs on the data directory that its peers know, and so was not reformatted (P9).
+
+    ``incarnation`` is the directory's id. The result is True if a peer has recorded that id, or if no peer has met the
+    node.
 
     Nodes with an empty log are ignored if another node has data. Reformatted nodes accept each other, and they may have
     met an empty directory under the name of the node that holds the data.

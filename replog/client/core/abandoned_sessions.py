@@ -22,7 +22,9 @@ from .session_identity import Identity
 
 
 class AbandonedSessions:
-    """The abandoned sessions, oldest first, with the requests that close them.
+    """The sessions that the client has stopped using but whose commands may still run, with the requests to close them.
+
+    The sessions are kept oldest first.
 
     Args:
         retry: A backoff separate from that of commands, so that a session that cannot be closed delays no command.
@@ -41,12 +43,14 @@ class AbandonedSessions:
 
     @property
     def first(self) -> CommandPosition | None:
-        """The position of the first command that may still run, or None if there is no abandoned session."""
+        """The position (session, sequence number) of the oldest abandoned command that may still run, or None."""
         return next(iter(self._first.values()), None)
 
     @property
     def is_blocked(self) -> bool:
-        """Whether this client's current identity is not allowed to close the oldest abandoned session."""
+        """Whether the oldest abandoned session cannot be closed, because the client now authenticates under another
+        identity than its owner.
+        """
         return bool(self._foreign) and next(iter(self._first), 0) in self._foreign
 
     @property
@@ -55,7 +59,9 @@ class AbandonedSessions:
         return self._retry.at_s if self._closings else math.inf
 
     def add(self, identity: Identity, first: CommandPosition) -> None:
-        """Track an abandoned session whose commands from position ``first`` on may still run."""
+        """Track a session that the client has stopped using until the log closes it. Its commands from ``first`` on may
+        still run.
+        """
         closing = identity.closing()  # Set the session id on the message, so that a refusal identifies the session.
         self._closings[identity.number] = msgspec.structs.replace(closing, session=identity.number)
         self._first[identity.number] = first

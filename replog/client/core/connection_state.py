@@ -133,8 +133,9 @@ class Connection:
         self._silence = IdleDetector(self._options, self._patience)
 
     def on_message(self, message: NodeMessage) -> None:
-        """Mark the connection as useful, unless the message only reports that the node is not the leader or has no
-        state.
+        """Record that the node has served a request on this connection, which allows the reconnect backoff to be reset.
+
+        A refusal because the node is not the leader, or stores no state, does not count.
         """
         if not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:
             self._was_useful = True
@@ -179,7 +180,7 @@ class Connection:
         self._move(Event.RESTED)
 
     def on_left(self) -> None:
-        """Close the connection state permanently."""
+        """Enter the final state because the client is closing. No further connection is attempted."""
         self._move(Event.LEFT)
 
     # --- failure detection ---

@@ -95,9 +95,10 @@ class Endpoints:
         return failed_at_s is not None and now_s < failed_at_s + self._options.avoid_failed_s
 
     def failed_since(self, address: str, time_s: float) -> bool:
-        """Return whether ``address`` has failed at or after ``time_s``.
+        """Return whether a connection to ``address`` has failed at or after ``time_s``.
 
-        Use this when trying all nodes in turn: timing out on one node can outlast ``failed_lately`` of another.
+        Use this to tell whether every node has been tried. ``failed_lately`` is unsuitable for that: it can forget one
+        node's failure while the attempt on another is still timing out.
         """
         return self._failed_at_s.get(address, -math.inf) >= time_s
 

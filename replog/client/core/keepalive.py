@@ -59,12 +59,14 @@ class AdaptiveTimeout:
             self._until_s = now_s + PATIENT_S
 
     def on_needed(self, now_s: float) -> None:
-        """Keep the increased timeout in effect, because a node answered later than the normal timeout allows."""
+        """Extend the period of the increased ping timeout, because a node answered later than the normal timeout
+        allows.
+        """
         if now_s < self._until_s:
             self._until_s = now_s + PATIENT_S
 
     def times(self, now_s: float) -> int:
-        """Return the current timeout multiplier."""
+        """Return the factor by which the ping timeout is currently increased for slow nodes; normally 1."""
         return self._times if now_s < self._until_s else 1
 
     def answer_s(self, times: int) -> float:

@@ -84,7 +84,10 @@ class ClientProtocol:
         self.reads.end_all(why)
 
     def retire(self, why: str) -> None:
-        """Handle a replaced cluster: fail all reads and unsent commands, and keep resending only the sent commands."""
+        """Fail all reads and unsent commands, because the cluster was restored or recreated.
+
+        Commands that were already sent are still resent, because the new cluster may know their outcome.
+        """
         self.session.retire(why)
         self.reads.end_all(why, ClusterReplaced)
 
@@ -100,7 +103,10 @@ class ClientProtocol:
         self._endpoints.learn((address for _, address in members), version)
 
     def read(self, read: Read) -> None:
-        """Queue a read. A linearizable read waits until the outcome of all previously abandoned commands is final."""
+        """Queue a read.
+
+        A linearizable read is delayed until every command whose caller gave up has been answered or can no longer run.
+        """
         read.behind = self.session.abandoned_through
         self.reads.add(read)
 
@@ -112,8 +118,10 @@ class ClientProtocol:
         self.reads.limit(submission_bytes_max)
 
     def on_greeted(self, node: int, now_s: float, name: str = "", *, is_leading: bool = True) -> None:
-        """Handle a completed handshake. ``name`` is the client identity and ``is_leading`` the role that the node
-        reported.
+        """Handle a completed handshake with a node.
+
+        ``name`` is the identity under which the node knows this client, and ``is_leading`` is whether the node is the
+        leader.
         """
         self.connection.on_greeted(node, now_s)
         self.session.on_connected(node, name, is_leading=is_leading)

@@ -48,7 +48,9 @@ class Pending:
 
     @property
     def first_open(self) -> int:
-        """Every command below this sequence number has been answered or can no longer run."""
+        """The lowest sequence number whose outcome is still open. All earlier commands were answered or can no longer
+        run.
+        """
         return min(self.first, self.unresolved_from or self.first)
 
     def abandon_call(self, call: Call) -> None:
@@ -102,7 +104,10 @@ class Pending:
         return list({call.first_sequence: call for call in map(self.calls.__getitem__, sequences)}.values())
 
     def is_whole_and_certain(self, call: Call) -> bool:
-        """Return whether all commands of ``call`` are unanswered and none of them is doubtful."""
+        """Return whether all commands of ``call`` are unanswered and were sent only to the current leader.
+
+        If that leader rejects them, none of them can have run.
+        """
         numbers = range(call.first_sequence, call.first_sequence + len(call.payloads))
         return self.doubtful.isdisjoint(numbers) and all(number in self.calls for number in numbers)
 
@@ -133,7 +138,7 @@ class Pending:
 
 
 class Backlog:
-    """The calls that have no sequence numbers yet, and so definitely have not run."""
+    """The queue of calls that have not been sent yet. Their commands have no sequence numbers and cannot have run."""
 
     def __init__(self) -> None:
         self.calls: deque[Call] = deque()
@@ -161,8 +166,9 @@ class Backlog:
             self.calls.rotate(1)
 
     def number(self, pending: Pending, commands_max: float, bytes_max: float) -> list[bytes]:
-        """Number queued calls and move them to ``pending`` until an in-flight limit is reached. Return their payloads
-        in order.
+        """Assign sequence numbers to queued commands and move them to ``pending``, until an in-flight limit is reached.
+
+        Return the payloads of the moved commands, in order.
         """
         payloads: list[bytes] = []
         waiting, in_flight = self.calls, pending.calls

@@ -74,8 +74,9 @@ class PendingRequest(Parked):
         self.error: ReplogError | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """Return the error for a request that got no reply. ``kind`` is the type to use if it cannot have had an
-        effect.
+        """Return the exception for a request that got no reply, with the message ``why``.
+
+        Its type is ``kind``, unless a subclass knows that the request may have taken effect.
         """
         return kind(why)
 
@@ -121,16 +122,19 @@ class AdminRequest(PendingRequest):
         self.answer: Answering | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """Return ``OutcomeUnknown`` if a leader may have received a request with side effects, else an error of
-        ``kind``.
+        """Return the exception for an administrative request that got no reply.
+
+        It is ``OutcomeUnknown`` if the request has side effects and a leader may have received it, and otherwise of
+        type ``kind``.
         """
         if (self.is_sent or self.is_doubtful) and not self._is_read_only:
             return OutcomeUnknown.of_request(f"the request was sent and may take effect: {why}")
         return kind(why)
 
     def refused(self, error: ReplogError) -> ReplogError:
-        """Return ``error``, or ``OutcomeUnknown`` if an earlier leader may have accepted the request that this one
-        refused.
+        """Return the exception for a request that the leader refused.
+
+        It is ``OutcomeUnknown`` if a previous leader may have accepted the same request, and otherwise ``error``.
         """
         if self.is_doubtful and not self._is_read_only:
             return OutcomeUnknown.of_request(f"the request was sent on a lost connection and may take effect: {error}")
@@ -197,7 +201,9 @@ class Reads:
         (self._stale if read.is_stale else self._linearizable).append(read)
 
     def _put_back(self, read: Read) -> None:
-        """Requeue a read at the front, because newer reads may be held back."""
+        """Put a read back at the front of the queue, so that it is not stuck behind newer reads that wait for a
+        command.
+        """
         (self._stale if read.is_stale else self._linearizable).appendleft(read)
 
     def abandon_call(self) -> None:
@@ -212,7 +218,7 @@ class Reads:
         self._questions.pop(question.message.request, None)
 
     def is_held(self, answered_below: CommandPosition) -> bool:
-        """Return whether the next linearizable read is waiting for one of this client's commands."""
+        """Return whether the next linearizable read must wait for the outcome of a command whose caller gave up."""
         return bool(self._linearizable) and self._linearizable[0].behind >= answered_below
 
     def end_held(self, answered_below: CommandPosition) -> None:
@@ -230,9 +236,10 @@ class Reads:
     def take(
         self, now_s: float, answered_below: CommandPosition = (0, 1), *, is_accepting: bool
     ) -> list[ClientMessage]:
-        """Return the messages to send now. Requests that need a leader are sent only if ``is_accepting``.
+        """Return the queries and administrative requests to send now.
 
-        ``answered_below`` is the position before which all of this client's commands have a final outcome.
+        Requests that need a leader are sent only if ``is_accepting``. All commands before ``answered_below`` have a
+        final outcome, so linearizable reads no longer wait for them.
         """
         messages: list[ClientMessage] = []
         if self._stale and self._retry_stale.may_send(now_s):

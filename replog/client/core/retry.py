@@ -112,14 +112,17 @@ class Resending:
         """The window: the number of commands to resend at a time."""
 
     def ask_again(self, first: int) -> None:
-        """Schedule pending commands from ``first`` on for resending, with any earlier held-back ones, which would
-        otherwise be stranded.
+        """Schedule the unanswered commands from sequence number ``first`` on for resending.
+
+        Earlier commands that are still waiting for room in the resend window are included, or they would never be
+        resent.
         """
         self.due_from = self.held_from = min(first, self.due_from or first, self.held_from or first)
 
     def on_gap(self, expected: int, acknowledged_below: int, pending: Pending) -> bool:
-        """Handle a report that the commands from ``expected`` on did not run. Return whether the last resend made no
-        progress.
+        """Schedule a resend after a replica reports that the commands from sequence number ``expected`` on did not run.
+
+        Return True if the previous resend made no progress, so that the caller backs off.
 
         Reports about submissions older than the last resend are ignored; resending for each would never end. Pending
         commands below ``expected`` did run, but their replies went to an earlier connection. They are resent too,
@@ -133,7 +136,9 @@ class Resending:
         return expected == self._began
 
     def on_answered(self, pending: Pending) -> None:
-        """Once all resent commands are answered, double the window and schedule the held-back commands."""
+        """Once all resent commands are answered, double the resend window and schedule the commands that did not fit in
+        it.
+        """
         if pending.first >= self.held_from:
             self._window *= 2
             if pending.calls:
@@ -142,10 +147,11 @@ class Resending:
                 self.held_from = 0
 
     def begin(self, pending: Pending, *, is_probe: bool) -> list[int]:
-        """Return the sequence numbers to resend now. After a probe, its first reply triggers the rest.
+        """Return the sequence numbers of the commands to resend now, limited by the resend window.
 
-        If the requested command has been answered meanwhile, nothing is resent: each later command was answered too, or
-        gets its own ``SequenceGap``.
+        With ``is_probe``, the client is testing whether the leader accepts commands again, and the rest follow after
+        the first reply. If the first command due has been answered meanwhile, nothing is resent: each later command was
+        answered too, or the replica will report it as skipped (``SequenceGap``).
         """
         again = pending.from_number(self.due_from)
         is_needless = not again or (again[0] != self.due_from and not self.held_from)
@@ -165,8 +171,9 @@ class Resending:
         return again
 
     def withdraw(self) -> None:
-        """Undo ``begin`` for commands that were not sent after all, so that reports about the previous resend still
-        count.
+        """Cancel the resend that ``begin`` started, because its commands were not sent after all.
+
+        Otherwise the replica's reports about the previous resend would be ignored as outdated.
         """
         self._began, self._acknowledged_below = self._before
         self.due_from = self.held_from = 0

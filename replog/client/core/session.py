@@ -148,7 +148,7 @@ class ClientSession:
 
     @property
     def abandoned_through(self) -> CommandPosition:
-        """The position of the last sent command whose caller gave up before the reply.
+        """The position (session, sequence number) of the last sent command whose caller gave up before the reply.
 
         That caller may next read the state to see whether the command ran, so linearizable reads wait for its reply.
         """
@@ -156,12 +156,16 @@ class ClientSession:
 
     @property
     def answered_below(self) -> CommandPosition:
-        """Every command before this position has been answered or can no longer run."""
+        """The position (session, sequence number) before which all commands were answered or can no longer run."""
         return self._abandoned.first or (self._pending.generation, self._pending.first_open)
 
     @property
     def is_blocked(self) -> bool:
-        """Whether ``answered_below`` is stuck because this client may not close an abandoned session."""
+        """Whether the outcome of an abandoned command can never be settled.
+
+        That happens when the client may not close the command's session, because its authenticated identity has
+        changed.
+        """
         return self._abandoned.is_blocked
 
     @property
@@ -281,7 +285,9 @@ class ClientSession:
         self.is_accepting = False
 
     def _send_again(self) -> None:
-        """Mark all unanswered commands as doubtful and schedule them for resending."""
+        """Schedule all unanswered commands for resending, and record that a previous leader may already have accepted
+        them.
+        """
         self.identity.is_opening = False
         self._retry.probe = 0
         self._pending.doubt_all()
@@ -338,7 +344,7 @@ class ClientSession:
             self.sessions_opened += 1
 
     def _on_not_leader(self, message: NotLeader, now_s: float) -> None:
-        """Handle a ``NotLeader`` message: all unanswered commands become doubtful.
+        """Handle a ``NotLeader`` message: the unanswered commands may or may not be in the log, so they must be resent.
 
         If the node names itself as the new leader, the commands are resent to it, with backoff if that keeps failing.
         """
@@ -349,8 +355,7 @@ class ClientSession:
             self._retry.retry_now(now_s)
 
     def _on_gap(self, message: SequenceGap, now_s: float) -> None:
-        """Schedule the commands for resending that a replica skipped, because an earlier command was missing or it had
-        no capacity.
+        """Resend the commands that a replica skipped because an earlier command was missing or it had no capacity.
 
         If the same commands were already resent without success, back off first.
         """
@@ -376,7 +381,11 @@ class ClientSession:
         self._retry.retry_now(now_s)
 
     def _on_refused(self, message: SubmissionRefused, now_s: float) -> None:
-        """Resend, requeue or fail the commands of a refused submission. See "Refusals" in the module docstring."""
+        """Handle a submission that the leader refused: resend its commands, move them to a new session, or fail them.
+
+        Commands that an earlier leader may have accepted keep their sequence numbers, so that they cannot run twice.
+        See "Refusals" in the module docstring.
+        """
         if message.session not in (0, self.number):
             self._abandoned.on_refused(now_s, message)
             return

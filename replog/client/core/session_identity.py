@@ -44,7 +44,10 @@ class Identity:
         self._is_timed = is_timed
 
     def set_name(self, name: str) -> None:
-        """Adopt the client identity that a node reported. An unopened session derives its key from it."""
+        """Store the identity under which the nodes know this client.
+
+        If the session is not open yet, recompute its ownership key, which depends on the secret and this identity.
+        """
         if name != self.name:
             self.name = name
             if not self.number:

@@ -1,1 +1,1 @@
-"""One running replica: the core, its stores, its links and its clients."""
+"""One running replica: the Paxos core together with its storage, its peer connections and its clients."""

@@ -53,10 +53,10 @@ def assemble_driver(
     recorder: Recorder | None = None,
     new_replica: Callable[..., Replica] = Replica,
 ) -> tuple[Driver, Driver | Recorder]:
-    """Return a new driver and the object that receives its events and turns: the recorder, or else the driver.
+    """Return a new driver, and the object to call with events: the recorder if the run is recorded, else the driver.
 
     Args:
-        dependencies: The ports, stores and clocks that the driver calls.
+        dependencies: The I/O interfaces, stores and clocks that the driver calls.
         new_replica: The factory for the Paxos core.
     """
     driver = Driver(

@@ -80,7 +80,7 @@ class Node:
         machine: The state machine.
         log_store: The Paxos log. The caller opens and closes it.
         state_store: The state machine's storage. The caller opens and closes it.
-        memory: Stores the accepted incarnation of each peer.
+        memory: Stores the data directory id with which each peer was accepted.
         recorder: Records this run for replay. The caller closes it.
     """
 
@@ -272,14 +272,14 @@ class Node:
         self._cancel_scope.cancel()
 
     def on_forked(self) -> None:
-        """Disable the node in a forked child process: the child runs no turns and performs no shutdown."""
+        """Disable the node in a forked child process: the child never runs the driver and performs no shutdown."""
         self._failure = RuntimeError("this replica belongs to the parent process and cannot be used after fork()")
         self.is_forked_off = True
         self.log_port.on_forked()
 
     @trio.lowlevel.enable_ki_protection
     def guarded(self, act: Callable[..., _T], *arguments: Any) -> _T | None:
-        """Call ``act``, a driver turn or a query, and return its result. Any exception fails the node.
+        """Call ``act``, a driver iteration or a query, and return its result. Any exception fails the node.
 
         Returns None if the node has already failed or if ``act`` raises. ``KeyboardInterrupt`` is deferred until the
         call ends, so that it cannot be mistaken for a failing command. If ``apply`` or ``query`` forks and the child
@@ -302,17 +302,17 @@ class Node:
     # --- turns ---
 
     def put(self, event: Event) -> None:
-        """Queue an event for the driver's next turn."""
+        """Queue an event for the driver's next iteration."""
         self._driver_input.put(event)
         self._wake()
 
     def put_and_run_turn(self, event: Event) -> None:
-        """Queue an event and run a driver turn immediately."""
+        """Queue an event and run a driver iteration immediately."""
         self._driver_input.put(event)
         self.guarded(self._turn)
 
     def turn(self) -> None:
-        """Run one driver turn, which processes the queued events and sends the replies."""
+        """Run one driver iteration, which processes the queued events and sends the replies."""
         self.guarded(self._turn)
 
     def _turn(self) -> None:
@@ -341,7 +341,7 @@ class Node:
 
     @trio.lowlevel.enable_ki_protection
     async def _take_turns(self) -> None:
-        """Run a turn whenever one is due, yielding first so that every ready task can queue its events."""
+        """Run a driver iteration whenever one is due, yielding first so that every ready task can queue its events."""
         while self._failure is None:
             if self.driver.is_due:
                 await trio.lowlevel.checkpoint()
@@ -364,7 +364,7 @@ class Node:
     def answer_stale(self, request: bytes) -> tuple[bytes, bool] | None:
         """Run a query on this node's local, possibly stale state. Return the answer and whether the query failed.
 
-        Returns None if a slot is still partly applied after one more turn; the caller should retry.
+        Returns None if a slot is still partly applied after one more driver iteration; the caller should retry.
 
         Raises:
             Unavailable: The node has failed.

@@ -43,7 +43,7 @@ class Audit:
         self._log.info("audit_proposed", **facts)
 
     def on_change_chosen(self) -> None:
-        """Log the proposed membership change as done."""
+        """Write the audit event for a membership change that this node proposed and that is now committed."""
         assert self.proposed_change is not None
         self._log.info("audit_done", **self.proposed_change)
         self.proposed_change = None

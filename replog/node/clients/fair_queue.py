@@ -39,7 +39,7 @@ class FairQueue(Generic[_T]):
 
     @property
     def is_flooded(self) -> bool:
-        """Whether one waiting tenant has queued far more than another."""
+        """Whether one waiting tenant (client identity) has queued far more than another, which indicates a flood."""
         costs = [queue.cost for queue in self._queues.values() if queue.waiting]
         return bool(costs) and _FAR_MORE * min(costs) < max(costs)
 

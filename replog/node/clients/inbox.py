@@ -52,7 +52,10 @@ class ClientInbox:
                 self._put(ClientMessages(event.client, piece), self.waiting.put)
 
     def put_back(self, rest: ClientMessages) -> None:
-        """Requeue messages that did not fit in a turn, ahead of the tenant's later events but behind other tenants."""
+        """Requeue client messages that the driver had no time to handle in this event-loop iteration.
+
+        They go ahead of the same tenant's later events, but behind other tenants.
+        """
         self._put(rest, self.waiting.put_back)
 
     def _put(self, event: ClientMessages, put: Callable[[Hashable, _Waiting, int], None]) -> None:

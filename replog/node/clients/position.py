@@ -24,7 +24,7 @@ class NodePosition:
 
     @property
     def genesis(self) -> bytes:
-        """The identifier of the log's first batch; empty if it is not known yet."""
+        """The id of the log's first batch, which tells apart clusters of the same name; empty if not known yet."""
         return self.applier.genesis
 
     @property
@@ -33,7 +33,10 @@ class NodePosition:
         return self.applier.restored
 
     def gone_through(self, slot: Slot) -> Slot:
-        """Return the compaction point, or ``slot`` if that slot is corrupt here and no peer's log still has it."""
+        """Return the last slot that a client can no longer read from this node's log, when it asks for ``slot``.
+
+        That is the compaction point, or ``slot`` itself if it is corrupt here and no peer can repair it.
+        """
         is_lost = self._replica.is_damaged(slot) and self._replica.peers.are_without(slot)
         return slot if is_lost else self._replica.compacted_through
 

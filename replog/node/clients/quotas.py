@@ -32,7 +32,7 @@ class MemoryQuota:
         self.bytes = 0
 
     def weight(self, size: int) -> int:
-        """Return the charge for a message with a payload of ``size`` bytes."""
+        """Return how much a message with a payload of ``size`` bytes counts against the memory quota."""
         return max(size, self.weight_min)
 
     def add(self, tenant: Hashable, size: int) -> None:
@@ -74,7 +74,10 @@ class Rates:
         return is_free
 
     def debt_s(self, tenant: Hashable, now_s: float) -> float:
-        """Return how long to pause a tenant whose bucket is over half empty. Backpressure is better than a refusal."""
+        """Return how many seconds to stop reading from a tenant whose token bucket is more than half empty.
+
+        The pause slows the client down before its requests have to be rejected.
+        """
         return max(0.0, self._full_at_s.get(tenant, now_s) - now_s - BURST_S / 2)
 
     def _forget(self, now_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Track client reads while they wait for leadership confirmation (ReadIndex), for their slot, and for their turn.
+"""Track client reads while they wait for leadership confirmation (ReadIndex) and for their slot to be applied.
 
 Reads are answered in fair order, so a client with many reads does not delay the others. A failing query affects only
 the client that sent it.
@@ -144,7 +144,7 @@ class ClientReads:
                     self.confirming_us.add(int(1e6 * (now_s - read.received_at_s)))
 
     def answer_soon(self, caller: Caller, message: Query) -> None:
-        """Queue a stale read. It is answered in this turn if the client's connection has buffer space."""
+        """Queue a stale read. It is answered in this driver iteration if the client's connection has buffer space."""
         self._put_due(self._reserve(caller, message))
 
     def _reserve(self, caller: Caller, message: Query) -> _PendingRead:
@@ -222,8 +222,8 @@ class ClientReads:
     def _answer(self, read: _PendingRead, answer: Answer, is_over: Callable[[], bool]) -> int:
         """Run a message's queries and return the size of their answers in bytes.
 
-        Small requests can have large answers, so this stops when the connection is full or the turn is over. A message
-        without requests is answered with the applied position only.
+        Small requests can have large answers, so this stops when the connection's buffer is full or the driver
+        iteration runs out of time. A message without requests is answered with the applied position only.
         """
         link, message, first = read.caller.link, read.message, read.answered
         free_bytes = self._free_bytes(link)

@@ -1,8 +1,8 @@
 """Track a node's connected clients, route replies to them and buffer their outgoing messages.
 
-All messages for one client are sent at the end of the turn, usually as one frame. A large backlog stays here unencoded,
-and is sent frame by frame as the connection drains. A client that does not read its replies is disconnected; it
-reconnects and retries with the same sequence numbers.
+All messages for one client are sent at the end of the driver iteration, usually as one frame. A large backlog stays
+here unencoded, and is sent frame by frame as the connection drains. A client that does not read its replies is
+disconnected; it reconnects and retries with the same sequence numbers.
 
 Replies to submissions go to the newest connection that has presented the session's secret
 (``wire.client_messages.admit``). So neither another client nor a stale connection of the same client can take them.
@@ -212,7 +212,7 @@ class Clients:
     # --- submissions ---
 
     def may_submit(self, link: ClientLink, key: bytes) -> bool:
-        """Return whether the connection already has this session or is below its session limit."""
+        """Return whether a connection may submit in this session: it already uses it, or is below its session limit."""
         return self._routes.get(key) is link or len(self._keys.get(link, ())) < SESSIONS_A_LINK_MAX
 
     def on_submit(self, link: ClientLink, message: Submit, submission: Submission, refusal: Refusal | None) -> None:
@@ -251,7 +251,7 @@ class Clients:
     # --- leadership ---
 
     def redirect_to_leader(self, link: ClientLink) -> None:
-        """Redirect a client to the leader, at most once per turn."""
+        """Send the leader's address to a client, at most once per driver iteration."""
         self._redirected[link] = None  # a dict preserves request order
         outbox = self._outboxes.get(link)
         if outbox is not None and not any(type(message) is NotLeader for message in outbox.messages):

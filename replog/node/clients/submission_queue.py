@@ -54,7 +54,10 @@ class SubmissionQueue:
         """The time since which submissions have been waiting for the core to become free."""
 
     def put(self, caller: Caller, message: Submit, submission: Submission, count: int) -> None:
-        """Pass a submission of ``count`` commands to the core, or queue it if the round is used up."""
+        """Pass a submission of ``count`` commands to the Paxos core, or queue it if the core has enough work.
+
+        The core is given a limited amount of work at a time, called a round.
+        """
         cost = len(message.submission) + _COMMAND_COST * count
         if self._left > 0 and not self._queue.count:
             self._left -= cost
@@ -75,7 +78,10 @@ class SubmissionQueue:
         return not replica.submissions_waiting and applied_through + _UNAPPLIED_SLOTS_MAX >= replica.chosen_through
 
     def go_on(self, now_s: float) -> None:
-        """Pass queued submissions to the core, up to the round's limit. Start a new round when the core is free."""
+        """Pass queued submissions to the Paxos core, up to the amount of work that it may get at a time (a round).
+
+        The allowance is renewed once the core has worked off the previous round.
+        """
         if not self._queue.count:
             return
         if self._left <= 0:

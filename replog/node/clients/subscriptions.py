@@ -32,7 +32,7 @@ ReadLog = Callable[[Slot, Slot, int, int], list[AcceptedSlot]]
 
 @attrs.define(eq=False)
 class _Subscription:
-    """The position and credit of one client that follows the log."""
+    """One client's subscription to the log: its position, and its flow-control credit for further entries."""
 
     tenant: Hashable
     next_slot: Slot
@@ -72,7 +72,7 @@ class Subscriptions:
             self.are_any, self._leaderless_since_s = False, None
 
     def follow(self, caller: Caller, message: Follow, credit_max: int) -> None:
-        """Start a subscription, or add credit to an existing one."""
+        """Start streaming the log to a client, or add flow-control credit to its existing subscription."""
         subscription = self._subscriptions.get(caller.link)
         if subscription is None:
             first, credit = Slot(max(1, message.from_slot)), min(message.credit, credit_max)
@@ -126,7 +126,7 @@ class Subscriptions:
                 self._send(link, NotLeader(*self._position.leader_address()), 0)
 
     def _last(self, subscription: _Subscription) -> Slot:
-        """Return the last slot that is applied and within the subscriber's credit."""
+        """Return the last slot that may be sent to a subscriber: applied, and within its flow-control credit."""
         return Slot(min(self._position.applied_through, subscription.next_slot + subscription.credit - 1))
 
     def _is_behind(self, link: ClientLink, subscription: _Subscription) -> bool:
@@ -155,7 +155,7 @@ class Subscriptions:
 
 
 def _replaced(slot: Slot, restored: Restored | None) -> str:
-    """Return an error text if ``slot`` follows history that a restore from backup discarded, or an empty string."""
+    """Return an error text if a restore from backup discarded the requested ``slot``, or else an empty string."""
     if restored is None or not restored.slot + 1 < slot <= restored.position:
         return ""
     return (

@@ -1,7 +1,7 @@
-"""Feed chosen slots to the ``Applier``, within a memory bound and the turn's time budget.
+"""Feed chosen slots to the ``Applier``, within a memory bound and the time budget of each driver iteration.
 
-Slots are applied in order, exactly once (P7), and only after the core has released them. Applying stops at a corrupt
-slot, and no slot starts while a snapshot is being installed.
+Slots are applied in order, exactly once (P7), and only after the Paxos core has handed them over for applying. Applying
+stops at a corrupt slot, and no slot starts while a snapshot is being installed.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ class ApplyDelay:
 
     A follower learns that a slot is chosen together with the next Accept. Applying each slot immediately would run on
     cold CPU caches just when the leader needs a CPU to reply. So a voting follower without clients applies once every
-    ``gather_s``, in short turns that do not hold up its next vote. A slot that arrives after a pause is applied
-    immediately. Leaders, candidates and learners never delay.
+    ``gather_s``, in short driver iterations that do not hold up its next vote. A slot that arrives after a pause is
+    applied immediately. Leaders, candidates and learners never delay.
 
-    A connecting client ends the delay. Its first stale read may be answered between two of the short turns.
+    A connecting client ends the delay. Its first stale read may be answered between two of the short iterations.
 
     Args:
         clients: A live view of the connected clients.
@@ -53,11 +53,14 @@ class ApplyDelay:
 
     @property
     def deadline_s(self) -> float:
-        """The time at which delayed slots need their own turn. It has slack: another turn usually comes first."""
+        """The time at which the driver must wake up to apply the delayed slots.
+
+        It is half an interval after the delay ends, because another event usually wakes the driver first.
+        """
         return self._until_s + self._gather_s / 2
 
     def goes_on(self, waiting_bytes: int, now_s: float) -> bool:
-        """Return whether chosen slots may keep waiting. If not, start the next delay interval."""
+        """Return whether a follower may keep delaying chosen slots to batch them. If not, restart the timer."""
         replica = self._replica
         is_early = now_s < self._until_s and waiting_bytes < GATHERED_BYTES_MAX
         if (
@@ -72,7 +75,7 @@ class ApplyDelay:
         return False
 
     def end(self) -> None:
-        """Disable the delay permanently, because the node is stopping or the embedding program reads the state."""
+        """Stop delaying chosen slots for good, because the node is stopping or the application reads the state."""
         self._gather_s, self._until_s = 0.0, -math.inf
 
 
@@ -138,7 +141,10 @@ class ApplyQueue:
         return [Size("released slots", len(self._released), RELEASED_SLOTS_MAX + self._options.apply_slots_max)]
 
     def on_snapshot_installed(self) -> None:
-        """Create an applier on an installed snapshot. Keep the genesis, which snapshots of older releases lack."""
+        """Create a new applier for the state that a snapshot has just replaced.
+
+        The id of the log's first batch (``genesis``) is carried over, because snapshots of older releases lack it.
+        """
         self._counted_before = self.counts()
         genesis = self.applier.genesis
         self.applier = self._make_applier()
@@ -147,7 +153,7 @@ class ApplyQueue:
         self._released_bytes = 0
 
     def counts(self) -> Counter[str]:
-        """Return the ``COUNTED`` totals since the node started. They are all zero when a recording is replayed."""
+        """Return the applier's counters, such as commands applied, since the node started. All are zero in a replay."""
         return self._counted_before + Counter({name: getattr(self.applier, name, 0) for name in COUNTED})
 
     def keep(self, released: list[AcceptedSlot]) -> None:
@@ -159,9 +165,9 @@ class ApplyQueue:
             self._released_bytes += len(record.value)
 
     def begin_turn(self, turn: int, now_s: float) -> float:
-        """Start a turn, and return its time budget in seconds.
+        """Start a driver iteration, and return its time budget in seconds.
 
-        Incoming events could use up every turn, so every second turn applies the backlog first.
+        Incoming events could use up every iteration, so every second one applies the backlog of chosen slots first.
         """
         self.is_awaited = self.is_awaited and self.applier.is_inside_slot
         self.is_first = self._is_late and turn % 2 == 1
@@ -172,12 +178,12 @@ class ApplyQueue:
         return self._options.turn_s_max
 
     def on_awaited(self) -> None:
-        """Note that the embedding program is about to read the state."""
+        """Finish the current slot and then pause, because the application is about to read the state."""
         self.is_awaited = self.applier.is_inside_slot
         self._delay.end()
 
     def stop(self) -> None:
-        """Prepare for shutdown: apply the delayed slots, but no later ones."""
+        """Prepare for shutdown: apply the chosen slots that were being held for batching, but no later ones."""
         self._is_stopped = True
         self._delay.end()
 
@@ -193,10 +199,10 @@ class ApplyQueue:
         on_outcomes: Callable[[list[Outcome]], None],
         is_over: Callable[[], bool],
     ) -> bool:
-        """Apply chosen slots, making some progress in every turn. Return whether more can be applied immediately.
+        """Apply chosen slots, making some progress in every driver iteration. Return whether more can be applied now.
 
-        Slots left over from before a restart are read from the log. A backlog left earlier in this turn waits for the
-        next turn, because a reader may need the state in between.
+        Slots left over from before a restart are read from the log. A backlog left earlier in this iteration waits for
+        the next one, because a reader may need the state in between.
         """
         if self._has_begun and (self._is_late or is_over()):
             return True

@@ -1,8 +1,8 @@
 """Dispatch client requests: submissions and reads go to the Paxos core, and the rest to ``Clients``.
 
 A request is rejected if the client lacks the required role (``authorization``) or exceeds its rate limit (``quotas``).
-If a frame holds more requests than a turn has time for, the rest waits until the other clients have been served. An
-error that concerns one client must not affect another.
+If a frame holds more requests than one driver iteration has time for, the rest waits until the other clients have been
+served. An error that concerns one client must not affect another.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class ClientDispatcher:
     def held_up_s(self, client: int, now_s: float) -> float:
         """Return how long to stop reading from a client that is over its quota or rate limit (backpressure).
 
-        Infinity means until a turn has freed capacity.
+        Infinity means until the driver has handled enough queued requests to free capacity.
         """
         tenant = self._inbox.tenants.get(client, client)
         if self._quota.is_over_quota(tenant):
@@ -129,7 +129,7 @@ class ClientDispatcher:
         return self._inbox.waiting.count > 0 or self._submission_queue.is_due()
 
     def put(self, event: ClientEvent) -> None:
-        """Queue a client event for ``serve``."""
+        """Queue a client event, to be handled later in fair order between clients."""
         self._inbox.put(event)
 
     def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
@@ -163,7 +163,7 @@ class ClientDispatcher:
             self._clients.close(caller.link)
 
     def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
-        """Handle a client's messages, and return those that did not fit in this turn (none if the client has left)."""
+        """Handle a client's messages until time runs out. Return the rest, or none if the client has left."""
         caller = self._callers.get(event.client)
         if caller is None:
             return []
@@ -301,9 +301,10 @@ class ClientDispatcher:
     def answer_status_requests(self) -> None:
         """Answer the queued status requests.
 
-        This runs at the end of a turn, because earlier the core may know of a membership or leader that the rest of the
-        node has not adopted yet. Reports are expensive, so each is built once for all requesters. A membership change
-        that was chosen in this turn is audited first, so that no client sees an unaudited change.
+        This runs at the end of a driver iteration, because earlier the Paxos core may know of a membership or leader
+        that the rest of the node has not adopted yet. Reports are expensive, so each is built once for all requesters.
+        A membership change that was just chosen is written to the audit log first, so that no client sees an unaudited
+        change.
         """
         if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
             self._audit.on_change_chosen()

@@ -217,7 +217,7 @@ class Driver:
     # --- turns ---
 
     def put(self, event: Event) -> None:
-        """Queue an event for the next turn."""
+        """Queue an event for the driver's next event-loop iteration (``turn``)."""
         self.told[type(event)] += 1
         if type(event) is Written:
             self._written.append(event)  # separate queue: messages that wait for this write are sent first (P1)
@@ -230,9 +230,9 @@ class Driver:
         self.is_due = True
 
     def turn(self, now_s: float, time_ms: int) -> None:
-        """Process the queued events, execute the core's effects and send replies to clients.
+        """Run one event-loop iteration: process queued events, execute the core's effects and reply to clients.
 
-        Any exception is fatal to the node: the caller must not run another turn.
+        Any exception is fatal to the node: the caller must not call this method again.
 
         Args:
             now_s: Monotonic seconds.
@@ -269,7 +269,7 @@ class Driver:
             self._is_inside = False
 
     def _step(self) -> None:
-        """Process queued events until the turn's time budget is spent, then execute the core's effects."""
+        """Process queued events until this iteration's time budget is spent, then execute the Paxos core's effects."""
         if self._written:
             self._release_written()
         if self.apply_queue.is_first:
@@ -291,7 +291,9 @@ class Driver:
             self._execute(self.replica.take_effects())
 
     def _execute(self, effects: Effects) -> None:
-        """Execute the core's effects in the order that ``Effects`` specifies."""
+        """Carry out the Paxos core's output (messages, log writes, chosen slots) in the order that ``Effects``
+        requires.
+        """
         if effects.write is not None:
             is_leading = self.replica.is_leading
             if is_leading and effects.write.slots:
@@ -326,7 +328,7 @@ class Driver:
         self._core_deadline_s = effects.deadline_s
 
     def _is_over(self) -> bool:
-        """Return whether this turn has spent its time budget."""
+        """Return whether the current event-loop iteration has spent its time budget."""
         return self._clock() >= self.turn_ends_s
 
     # --- the log ---
@@ -359,7 +361,10 @@ class Driver:
             self.replica.on_storage_full(is_full)
 
     def _feed_subscribers(self) -> None:
-        """Send applied slots to log readers, except while the log's compaction point lags an installed snapshot."""
+        """Send applied slots to the clients that subscribe to the log.
+
+        Nothing is sent between installing a snapshot and dropping the log entries that it replaces.
+        """
         is_whole = self.applier.applied_through <= self.replica.local_state.chosen_through
         self.is_due = (is_whole and self.clients.subscriptions.feed(self.read_log, self._is_over)) or self.is_due
 
@@ -388,13 +393,14 @@ class Driver:
         self._peers.send(target, [chunk])
 
     def _on_flush_begun(self) -> None:
-        """Schedule a turn, because applying may have been waiting for the flush to take the buffered writes."""
+        """Schedule a driver iteration when a state flush starts, because applying may have paused to wait for it."""
         self.is_due = True
 
     def _compact_log(self) -> None:
-        """Compact the log up to the durable state, but retain the slots that peers still need.
+        """Compact the log up to the last slot in the durable state, but retain the slots that peers still need.
 
-        If the log is short of space, a peer's snapshot transfer restarts so that commands are not rejected.
+        If the log is short of space, slots retained for a peer's snapshot transfer are compacted too. That transfer
+        restarts, but commands are not rejected.
         """
         through = min(self.applier.durable_through, self.replica.spared_through)
         unneeded_through = self.jobs.unneeded_through(through, self.now_s)

@@ -1,10 +1,11 @@
 """Detection of a reformatted node: one whose data directory was wiped and formatted again under its old id (P9).
 
-Such a node looks like a new founder to itself. Only its peers can tell, because each remembers the incarnation under
-which it first met the node. So the node asks them in two situations:
+To itself, such a node looks like a founding member of a new cluster. Only its peers can tell, because each remembers
+the id of the data directory (the incarnation) with which it first met the node. So the node asks them in two
+situations:
 
-- It starts as a founder with an empty log. It does not vote until it has tried every other founder.
-- A peer refuses a link. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
+- It starts as a founding member with an empty log. It does not vote until it has tried every other founder.
+- A peer refuses a connection. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
 
 This module makes the decisions and does no I/O. ``identity_requests`` sends the requests in production, and
 ``sim.host.peer_port`` sends them in the simulator.
@@ -36,13 +37,14 @@ REFORMATTED: Final = "its directory was formatted anew"
 
 @attrs.frozen
 class Inquiry:
-    """A peer that has to be asked.
+    """A pending question to one peer: did it know this node with an earlier data directory?
 
     Attributes:
         addresses: Where to ask.
         since_s: When the inquiry began, in monotonic seconds.
         blocks_vote: Whether this node withholds its vote until the inquiry ends.
-        is_address_known: False if the address comes from the refusal itself, not from the configuration or the log.
+        is_address_known: False if the address comes from the peer's refusal of a connection, not from the
+            configuration or the log.
     """
 
     addresses: tuple[str, ...]
@@ -52,7 +54,7 @@ class Inquiry:
 
 
 class IdentityCheck:
-    """Decides which peers to ask about this node's incarnation, and what their answers mean for its vote."""
+    """Asks peers whether this node's data directory was wiped and recreated, and stops the node voting if it was."""
 
     def __init__(
         self,
@@ -81,11 +83,13 @@ class IdentityCheck:
 
     @property
     def is_reformatted(self) -> bool:
-        """Whether this node abstains because a peer has confirmed that it was reformatted."""
+        """Whether this node has stopped voting because a peer confirmed that its data directory was wiped and
+        recreated.
+        """
         return self._replica.local_state.abstain_reason.startswith(REFORMATTED)
 
     def on_refused(self, event: RefusedByPeer, now_s: float) -> None:
-        """Begin an inquiry if the refusal may mean that this node was reformatted."""
+        """Start querying a peer that refused a connection, if that may mean this node's disk was reformatted."""
         if self._replica.local_state.abstain_reason or event.peer in self.inquiries:
             return
         if not (event.is_about_incarnation or self._started_empty):
@@ -101,7 +105,7 @@ class IdentityCheck:
         self._update_vote()
 
     def on_unanswered(self, event: IdentityUnanswered, now_s: float) -> None:
-        """Give up on a peer that has been tried for long enough."""
+        """Stop asking a silent peer about this node's identity after a timeout, so that it no longer blocks voting."""
         inquiry = self.inquiries.get(event.peer)
         if inquiry is None:
             return
@@ -112,7 +116,7 @@ class IdentityCheck:
             self._update_vote()
 
     def on_answered(self, event: IdentityAnswered, now_s: float) -> None:
-        """Abstain if the answer shows that this node was reformatted. Otherwise end the inquiry."""
+        """Stop voting if a peer's answer shows that this node's disk was reformatted. Otherwise stop asking it."""
         inquiry = self.inquiries.get(event.peer)
         if inquiry is None:
             return
@@ -131,7 +135,7 @@ class IdentityCheck:
         self._replica.await_peers([peer for peer, inquiry in self.inquiries.items() if inquiry.blocks_vote])
 
     def _evidence(self, event: IdentityAnswered) -> str:
-        """Return what in the answer contradicts this node's identity, or an empty string."""
+        """Return the evidence in a peer's answer that this node's disk was reformatted, or an empty string."""
         responder, own = node_name(event.responder), node_name(self._replica.node)
         if event.incarnation and event.incarnation != self._replica.local_state.incarnation:
             return f"{responder} knows {own} by another incarnation ({event.incarnation.hex()[:8]})"
@@ -140,10 +144,11 @@ class IdentityCheck:
         return ""
 
     def _is_about_this_history(self, event: IdentityAnswered, now_s: float) -> bool:
-        """Tell a member of this cluster from a leftover of another cluster with the same name.
+        """Return whether the answering peer belongs to this cluster, and not to an old cluster with the same name.
 
-        A leftover directory that somebody starts must not stop nodes that have acknowledged commands of their own. A
-        peer that was already running when this node started empty is no leftover: the first check failed to reach it.
+        A node started from an old cluster's directory must not stop nodes that have acknowledged commands of their own.
+        A peer that was already running when this node started empty counts as a member: the startup check merely failed
+        to reach it.
         """
         if self._genesis() in (b"", event.genesis):
             return True

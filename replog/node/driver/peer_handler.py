@@ -48,7 +48,7 @@ class SuspectedRollback(NamedTuple):
     """A peer's unverified claim that this node has lost data.
 
     Attributes:
-        had: This node's watermark when it was last able to send anything to that peer.
+        had: This node's highest slot and promised ballot when it was last able to send anything to that peer.
         at_s: The monotonic time of the peer's latest claim.
     """
 
@@ -108,12 +108,12 @@ class PeerHandler:
                 self._replica.on_message(event.peer, message)
 
     def on_remembered(self, event: Remembered, now_s: float) -> None:
-        """Resolve a suspected rollback with the peer's verified watermark.
+        """Confirm or clear a suspected disk rollback, using the slot and ballot that the peer recorded for this node.
 
         A peer that has restarted since its handshake has forgotten its claim, so its answer cannot clear the suspicion.
 
         Raises:
-            SetBack: The rollback is confirmed. This turn has sent and written nothing yet.
+            SetBack: The rollback is confirmed. This driver iteration has sent and written nothing yet.
         """
         doubt = self.suspected_rollbacks.get(event.peer)
         if doubt is not None:
@@ -133,13 +133,13 @@ class PeerHandler:
             )
 
     def on_opened(self, event: PeerOpened, now_s: float) -> None:
-        """Register a peer connection, and check the watermark that the peer reports for this node.
+        """Register a peer connection, and check whether the peer's handshake shows that this node has lost data.
 
-        The comparison uses this node's watermark from when it could last send to that peer, because a rolled-back node
-        catches up quickly.
+        The peer reports the highest slot and ballot that it has seen from this node. They are compared with this node's
+        values from when it could last send to that peer, because a rolled-back node catches up quickly.
 
         Raises:
-            SetBack: An authenticated peer reports more than this node had.
+            SetBack: An authenticated peer reports more than this node had, so this node's disk was rolled back.
         """
         doubt = self.suspected_rollbacks.get(event.peer)
         had = doubt.had if doubt else self._replica.memory if event.peer in self._greeted else self._watermark_at_start
@@ -190,7 +190,7 @@ class SilentLinks:
         """For each peer, the byte count received so far and the silent round in which that count was first seen."""
 
     def on_silence(self, peer: NodeId, rounds: int) -> None:
-        """Record the ``rounds``-th consecutive round without a heartbeat or reply from ``peer``, starting at 1."""
+        """Note the ``rounds``-th heartbeat round in a row without word from ``peer``, to detect a dead connection."""
         received = self._peers.bytes_received(peer)
         if received < 0:
             return

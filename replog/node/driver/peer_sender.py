@@ -3,10 +3,10 @@
 A message that depends on a log write is sent only after that write is durable (P1, PITFALLS 5, 6).
 
 At low load, a command is sent immediately only to the voters that its quorum needs, because the others would just
-compete for CPUs and disks. Their messages are buffered for ``thrift_s`` (5 ms) and leave with the next turn, as one
-frame and one write. A turn is scheduled for them only if none has occurred after half as long again. This is the
-"thrifty" optimization of Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments* (SOSP
-2013), except that every peer eventually receives everything.
+compete for CPUs and disks. Their messages are buffered for ``thrift_s`` (5 ms) and leave with the next driver
+iteration, as one frame and one write. The driver is woken for them only if it has not run within 1.5 times that delay.
+This is the "thrifty" optimization of Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian
+Parliaments* (SOSP 2013), except that every peer eventually receives everything.
 
 While consecutive commands are chosen in time, each restarts the delay, up to ``KEPT_TIMES_MAX`` times ``thrift_s`` in
 total. If the preferred voters are slow, buffering is suspended for a while and then other voters are preferred. The
@@ -70,7 +70,7 @@ class Thrifty:
         """
 
     def follow(self, peers: Iterable[NodeId]) -> None:
-        """Set the peers, in order of preference. Peers that were already known keep their order."""
+        """Set the peers, in the order in which they are picked for a quorum. Known peers keep their order."""
         there = dict.fromkeys(peers)
         self._order = list(dict.fromkeys(peer for peer in (*self._order, *there) if peer in there))
 
@@ -158,7 +158,10 @@ class PeerSender:
             self.thrifty.send_due(now_s)
 
     def sizes(self) -> list[Size]:
-        """Return the buffer sizes and their bounds. Held messages concern the open slots of one or two ballots."""
+        """Return the sizes of the outgoing message buffers and their bounds.
+
+        Messages that wait for a log write are bounded, because they concern the open slots of one or two ballots.
+        """
         options = self._replica.options
         held = sum(len(outbounds) for _, outbounds in self._held)
         return [
@@ -181,7 +184,7 @@ class PeerSender:
         return is_lone
 
     def release(self, ticket: int) -> None:
-        """Send the messages that were held for the writes up to ``ticket``, which are now durable."""
+        """Send the messages that were waiting for the log writes numbered up to ``ticket``, which are now durable."""
         held = self._held
         if not held or held[0][0] > ticket:
             return
@@ -191,7 +194,9 @@ class PeerSender:
         self.send(ready)
 
     def send(self, outbounds: Iterable[Outbound], spared: Collection[NodeId] = ()) -> None:
-        """Send one frame to each peer. Messages to ``spared`` peers are buffered briefly."""
+        """Send one frame to each peer. Messages to ``spared`` peers, which the quorum does not need, are delayed
+        briefly.
+        """
         messages: dict[NodeId, list[Message]] = {}
         for outbound in outbounds:
             messages.setdefault(outbound.target, []).append(outbound.message)
@@ -202,7 +207,7 @@ class PeerSender:
                 self._peers.send(peer, self.thrifty.with_kept(peer, batch))
 
     def _spared(self, write: LogWrite) -> Collection[NodeId]:
-        """Return the voters that do not need a single command immediately."""
+        """Return the voters that are not needed for this write's quorum, so that their messages can be delayed."""
         membership = self._replica.membership
         reachable = self.voters_connected
         return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, self._now_s)

@@ -21,7 +21,9 @@ from replog.storage.log.interface import LogStore
 def reconcile(
     log: LogStore, applied_through: Slot, installed_through: Slot, membership: Membership | None = None
 ) -> Recovered:
-    """Advance the log to at least the state's position. Return the recovered log and its newest unapplied log time.
+    """Advance the log to at least the state's applied slot, at startup.
+
+    Returns the recovered log, and the newest timestamp among its slots that are chosen but not applied.
 
     Args:
         membership: The membership stored in the state, if it has ever changed (M12).
@@ -44,7 +46,7 @@ def reconcile(
 
 
 def _newest_stamp(log: LogStore, applied_through: Slot, recovered: Recovered) -> int:
-    """Return the newest log time among the slots that are chosen but not applied (P11)."""
+    """Return the newest timestamp among the log entries that are chosen but not applied (P11)."""
     last = recovered.chosen_through
     above = max(applied_through, recovered.compacted_through, last - STAMPS_SLOTS)
     return max((_stamp_at(log, Slot(number)) for number in range(above + 1, last + 1)), default=0)

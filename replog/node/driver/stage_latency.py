@@ -47,7 +47,9 @@ class _Slot(msgspec.Struct, gc=False):
     """The time spent waiting while the state machine applied other slots."""
 
     def hold_up(self, seconds: float, now_s: float) -> None:
-        """Attribute up to the last ``seconds`` to the apply stage instead of the slot's current stage."""
+        """Count up to the last ``seconds`` of this slot's latency as apply time, because a slow command blocked the
+        node.
+        """
         seconds = min(seconds, now_s - (self.chosen_s or self.durable_s or self.proposed_s))
         self.held_up_s += seconds
         self.waits_since_s += seconds
@@ -56,7 +58,7 @@ class _Slot(msgspec.Struct, gc=False):
         self.chosen_s += seconds if self.chosen_s else 0.0
 
     def stages_us(self) -> tuple[int, int, int, int]:
-        """Return the time spent in each of ``STAGES``, in microseconds."""
+        """Return the microseconds that the slot spent in each stage: queue, log write, quorum and apply."""
         return (
             int(1e6 * (self.proposed_s - self.waits_since_s)),
             int(1e6 * (self.durable_s - self.proposed_s)),
@@ -119,17 +121,17 @@ class SlotTimes:
         return self._stopwatch() - slot.proposed_s if slot else 0.0
 
     def on_arrived(self) -> None:
-        """Start the queueing clock, because a client event has arrived and none was waiting."""
+        """Start measuring queueing latency, because a client event has arrived and none was waiting."""
         self.waits_since_s = self._stopwatch()
 
     def on_turn_ended(self) -> None:
-        """Stop the queueing clock if no client request is still waiting for a slot."""
+        """Stop measuring queueing latency if no client request is still waiting to be proposed."""
         if self.waits_since_s is not None:
             is_waiting = self._replica.submissions_waiting or self._has_queued_requests()
             self.waits_since_s = self.waits_since_s if is_waiting else None
 
     def on_long_turn(self, seconds: float) -> None:
-        """Attribute a long turn, usually caused by a slow command, to the apply stage of all slots in flight."""
+        """Count a slow driver iteration, usually caused by a slow command, as apply time for all slots in flight."""
         now_s = self._stopwatch()
         for slot in self._open.values():
             slot.hold_up(seconds, now_s)
@@ -240,7 +242,7 @@ class Slowest:
         """The latency that a slot must exceed to be added in the current window."""
 
     def wants(self, took_s: float, time_ms: int) -> bool:
-        """Return whether a slot is slow enough to add. The threshold resets with each window."""
+        """Return whether a slot's latency is among the slowest of the current time window, and so worth recording."""
         return took_s > self._above_s or not self._is_in_span(time_ms)
 
     def _is_in_span(self, time_ms: int) -> bool:
@@ -259,7 +261,7 @@ class Slowest:
         self._above_s = newest[-1].total_ms / 1000 if len(newest) == SLOW_KEPT else 0.0
 
     def slots(self, time_ms: int) -> list[SlowSlot]:
-        """Return up to ``SLOW_KEPT`` slots, slowest first, covering at least the last ``SLOW_FOR_MS``."""
+        """Return up to ``SLOW_KEPT`` of the slowest slots of at least the last ten minutes, slowest first."""
         found = sorted((slot for span in self._spans for slot in span), key=_total_ms, reverse=True)
         return [slot for slot in found if slot.at_ms > time_ms - 2 * SLOW_FOR_MS][:SLOW_KEPT]
 

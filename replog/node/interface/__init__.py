@@ -1,1 +1,1 @@
-"""The driver's input events and output ports (sans-IO)."""
+"""The events that the sans-IO driver receives, and the interfaces (ports) through which it requests I/O."""

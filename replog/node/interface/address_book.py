@@ -8,8 +8,8 @@ The node with the lower id dials, so that each pair has one connection. The othe
 arrives for a while. It may know a member that does not know it yet, or it may have been offline while it was removed or
 while all its peers were replaced (M6, M7).
 
-A non-member may connect only if one side may need to catch up from the other (M6, M7). A peer must have the incarnation
-that the log records (P9, M7).
+A non-member may connect only if one side may need to catch up from the other (M6, M7). A peer must have the data
+directory id (incarnation) that the log records for it (P9, M7).
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class AddressBook:
         return self._membership.described_as(node).address or self.seeds.get(node, "")
 
     def _in_order(self) -> list[NodeId]:
-        """Return the members, those in the configuration first. Thrifty sending prefers voters in this order."""
+        """Return the members, configured ones first. The leader prefers voters in this order for its quorum."""
         members = self._membership.members
         named = [node for node in self.seeds if node in members]
         return [*named, *(node for node in members if node not in self.seeds)]
@@ -112,9 +112,9 @@ class AddressBook:
         return ""
 
     def _is_expected(self, peer: NodeId) -> bool:
-        """Return whether ``peer`` may connect. A non-member may after the first membership change, for catch-up.
+        """Return whether ``peer`` may connect. Once the membership has changed, a non-member may too, to catch up.
 
-        The caller also admits a peer with a newer membership, because this node may have been partitioned while all
+        The caller also accepts a peer with a newer membership, because this node may have been partitioned while all
         other members were replaced.
         """
         membership = self._membership

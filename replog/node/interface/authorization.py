@@ -95,7 +95,8 @@ def roles_of(principal: Principal, rules: Rules) -> frozenset[Role]:
 def role_for(message: ClientMessage) -> Role | None:
     """Return the role that ``message`` requires, or None if no role permits it.
 
-    A dry-run membership change is a read. Only peers may request the watermarks that a node holds for other nodes.
+    A dry-run membership change is a read. Only peers may ask which slots and ballots this node has seen from other
+    nodes.
     """
     if type(message) is ChangeMembersRequest and message.is_dry_run:
         return Role.READ

@@ -25,7 +25,7 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     """A peer connection has completed its handshake.
 
     Attributes:
-        remembered: The watermark that the peer has recorded for this node (P9).
+        remembered: The highest slot and ballot that the peer has seen from this node, to detect a disk rollback (P9).
         is_proved: Whether a certificate authenticates the peer.
     """
 
@@ -35,7 +35,10 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
 
 
 class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A peer, queried at its known address, has reported its watermark for this node and its own uptime."""
+    """A peer has answered a disk rollback check, sent to its known address.
+
+    It reports the highest slot and ballot that it has seen from this node, and its own uptime.
+    """
 
     peer: NodeId
     memory: Watermark
@@ -47,7 +50,7 @@ class RefusedByPeer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
     Attributes:
         address: The address that the sender advertises; empty if it gave none.
-        is_about_incarnation: Whether the sender reports that it knows this node by another incarnation.
+        is_about_incarnation: Whether the sender reports that it knows this node with a different data directory id.
     """
 
     peer: NodeId
@@ -56,11 +59,11 @@ class RefusedByPeer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class IdentityAnswered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A node at the address of ``peer`` has said what it knows about this node.
+    """A node at the address of ``peer`` has answered the check of whether this node's disk was reformatted.
 
     Attributes:
         responder: The node that answered. A member that replaced ``peer`` may have its address.
-        incarnation: The incarnation by which the responder knows this node. Empty if it has not met this node.
+        incarnation: The data directory id that the responder has recorded for this node. Empty if they have not met.
         is_removed: Whether the responder's membership no longer includes this node.
         genesis: Identifies the first batch of the responder's history. Empty if it has applied none.
         uptime_s: How long the responder has been running.
@@ -77,7 +80,11 @@ class IdentityAnswered(msgspec.Struct, array_like=True, frozen=True, gc=False, t
 
 
 class IdentityUnanswered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """An attempt to ask ``peer`` about this node has failed. ``is_listening``: the peer accepted the connection."""
+    """``peer`` did not answer the check of whether this node's disk was reformatted.
+
+    Attributes:
+        is_listening: Whether the peer accepted the connection.
+    """
 
     peer: NodeId
     is_listening: bool
@@ -140,7 +147,7 @@ class LinkDrained(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tr
 
 
 class Written(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The writes up to ``ticket`` are durable."""
+    """The log writes with sequence numbers up to ``ticket`` are durable."""
 
     ticket: int
 
@@ -189,7 +196,7 @@ class HandOver(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True)
 
 
 class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A request to change the membership; see ``Replica.change_members``."""
+    """A request to propose a change of the cluster's membership."""
 
     voters: tuple[NodeId, ...]
     learners: tuple[NodeId, ...]

@@ -14,7 +14,7 @@ from .client_link import ClientLink
 
 
 class SendPiece(msgspec.Struct, frozen=True, gc=False):
-    """A backup client's request for a snapshot chunk. ``SendChunk`` is the equivalent for a peer."""
+    """A backup client's request for one chunk of a state snapshot. Peers use ``SendChunk`` instead."""
 
     target: ClientLink
     snapshot: bytes
@@ -31,7 +31,7 @@ def requester_name(target: NodeId | ClientLink) -> str:
 
 @attrs.frozen
 class Flush:
-    """Write the changes that ``begin_flush`` collected to disk, durably."""
+    """A job that durably writes the state's buffered changes, as collected by ``begin_flush``, to disk."""
 
     def perform(self, store: StateStore) -> None:
         store.flush()

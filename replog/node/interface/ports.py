@@ -1,6 +1,7 @@
-"""The driver's output ports. A slow operation returns immediately and reports its result as an event.
+"""The interfaces (ports) through which the driver requests disk and network I/O.
 
-Production implements the ports with threads, sockets and disks, and the simulator with fault-injecting models.
+A slow operation returns immediately and reports its result as an event. Production implements the ports with threads,
+sockets and disks, and the simulator with fault-injecting models.
 """
 
 from __future__ import annotations
@@ -33,26 +34,32 @@ class LogPort(Protocol):
         """Read slots synchronously, to apply them or send them to a client. Raise ``Damaged`` on corruption."""
 
     def read_for_peer(self, asked: ReadSlots) -> None:
-        """Read slots for a peer's catch-up. ``SlotsRead`` follows, after ``SlotDamaged`` if the first is corrupt."""
+        """Start reading slots for a peer's catch-up.
+
+        The result arrives as a ``SlotsRead`` event, preceded by ``SlotDamaged`` if the first slot is corrupt.
+        """
 
     def compact(self, through: Slot) -> None:
-        """Remove the slots up to ``through``, except for the retained tail. ``Compacted`` follows."""
+        """Return whether the log is so short of space that slots retained for peers should be compacted too."""
 
     def is_short(self) -> bool:
-        """Return whether space is so short that slots which only peers need should be compacted."""
+        """Return whether the log is so short of space that slots retained for lagging peers should be compacted too."""
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Drop all slots up to ``through`` and store it as the compaction point. ``FloorInstalled`` follows."""
+        """Drop all slots up to an installed snapshot's last slot, ``through``, and store it as the compaction point.
+
+        A ``FloorInstalled`` event reports completion.
+        """
 
     def abstain(self, reason: str) -> None:
-        """Record durably that no process that starts from this log may vote."""
+        """Record durably in the log that this node must not vote, even after a restart."""
 
 
 class StatePort(Protocol):
     """The driver's interface for running background jobs on the state store."""
 
     def perform(self, job: Job) -> None:
-        """Start a job. ``StateJobDone`` follows, and the driver starts no other job until then."""
+        """Start a background job. The driver starts no other job until a ``StateJobDone`` event reports the result."""
 
 
 class PeerPort(Protocol):
@@ -80,7 +87,7 @@ class ClientPort(Protocol):
 
 @attrs.frozen(kw_only=True)
 class Ports:
-    """All of the driver's output ports."""
+    """The interfaces through which the driver does all its I/O: log, state jobs, peers and clients."""
 
     log: LogPort
     state: StatePort

@@ -187,7 +187,7 @@ def _is_own_ballot(sender: NodeId, ballot: Ballot, round_max: int) -> bool:
 
 
 def _is_valid_promise(promise: Promise) -> bool:
-    """Return whether a Promise part has a valid index and only plausible entries above its chosen prefix (P3)."""
+    """Return whether a part of a Promise has a valid index, and only plausible entries above the chosen slots (P3)."""
     first, last = promise.chosen_through + 1, promise.chosen_through + SLOTS_AHEAD_MAX
     return promise.piece < promise.piece_count <= SLOTS_AHEAD_MAX and all(
         first <= record.slot <= last and record.ballot <= promise.ballot for record in promise.accepted

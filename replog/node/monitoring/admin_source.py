@@ -25,7 +25,7 @@ AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
 
 
 def told(node: NodeView, part: str) -> bytes:
-    """Return the JSON reply to a ``StatusRequest`` for ``part``."""
+    """Return the JSON reply to a ``StatusRequest``. ``part`` selects the report, such as ``history`` or ``debug``."""
     match part:
         case "history":
             return _json(node.sampler.history())

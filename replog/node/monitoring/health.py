@@ -1,7 +1,7 @@
 """Liveness and readiness checks for a node. They read only local state.
 
-A node is *alive* unless a restart would help; unreachable peers, a full disk or abstaining are no reason to restart. A
-hung event loop fails the probe by not answering. A node is *ready* if it can serve requests now.
+A node is *alive* unless a restart would help; unreachable peers, a full disk or having stopped voting are no reason to
+restart. A hung event loop fails the probe by not answering. A node is *ready* if it can serve requests now.
 """
 
 from __future__ import annotations

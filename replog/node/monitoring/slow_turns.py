@@ -1,7 +1,7 @@
 """Warn about slow event-loop iterations, during which the node reads and answers nothing.
 
-A turn ends after ``turn_s_max``, but a single command or query cannot be interrupted. If one outlasts the election
-timeout, the other nodes elect a new leader (``docs/LIMITS.md``).
+An iteration is limited to ``turn_s_max`` seconds, but a single command or query cannot be interrupted. If one outlasts
+the election timeout, the other nodes elect a new leader (``docs/LIMITS.md``).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FAR_LONGER = 10
 
 
 class LongTurns:
-    """Logs slow turns at a limited rate, with the number of suppressed warnings."""
+    """Logs slow event-loop iterations at a limited rate, with the number of suppressed warnings."""
 
     def __init__(self, log: EventLog) -> None:
         self._log = log
@@ -29,7 +29,7 @@ class LongTurns:
         """The total duration of all turns, slow or not. The node adds to it after each turn."""
 
     def on_turn(self, seconds: float, now_s: float, applied_through: int) -> None:
-        """Log a turn that started at ``now_s`` if its duration, ``seconds``, is at least ``LONG_S``."""
+        """Warn about an event-loop iteration that started at ``now_s`` if it took ``LONG_S`` seconds or more."""
         if seconds >= LONG_S:
             self._on_long(seconds, now_s, applied_through)
 

@@ -91,7 +91,7 @@ def _size(value: Any) -> str:
 
 
 def stands_line(driver: Driver) -> str:
-    """Summarize the driver's state between turns. A divergence in replay soon shows up in this line."""
+    """Summarize the driver's state between iterations in one line, which replay compares to detect divergence."""
     replica = driver.replica
     return (
         f"promise {replica.promise}, {replica.role.name.lower()}, chosen through {replica.chosen_through}, applied "

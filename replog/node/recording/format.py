@@ -1,4 +1,4 @@
-"""The file format of a recording: a ``Beginning``, then one frame for each driver turn.
+"""The file format of a recording: a ``Beginning``, then one frame for each driver iteration (``Turn``).
 
 A recording holds all of the driver's inputs (events, times and the results of its calls) and one text line for each
 call that it made. So the run can be replayed without disks, peers or clients, and compared line by line.
@@ -102,14 +102,14 @@ class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Seen(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """The driver read an external value that had changed since its previous read."""
+    """A recording entry: the driver read an external value that had changed since its previous read."""
 
     name: str
     value: int
 
 
 class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """An event that was queued during a turn, by the call in the next entry."""
+    """A recording entry: an event that was queued during a driver iteration, by the call in the next entry."""
 
     event: RecordedEvent
 
@@ -134,7 +134,7 @@ class Beginning(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """The inputs and calls of one driver turn.
+    """The recorded inputs and calls of one turn, that is, one iteration of the driver's event loop.
 
     Attributes:
         number: The turn's number, starting at 1.
@@ -157,11 +157,11 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Applied(msgspec.Struct, array_like=True, frozen=True):
-    """The result of applying a slot, and the applier's position afterwards.
+    """The recorded result of applying a slot, and the applier's position afterwards.
 
     Attributes:
         outcomes: The outcomes for clients connected to this node; None if the slot is not finished.
-        genesis: ``Applier.genesis`` if this slot changed it, and otherwise empty.
+        genesis: The id of the log's first batch if this slot changed it, and otherwise empty.
     """
 
     outcomes: list[Outcome] | None
@@ -172,7 +172,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
-    """An applier's position when it is created."""
+    """The recorded log position of a newly created applier, from which replay starts it."""
 
     applied_through: Slot
     log_time_ms: int

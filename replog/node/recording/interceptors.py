@@ -39,7 +39,7 @@ _T = TypeVar("_T")
 
 
 class DriverDependencies(TypedDict):
-    """The ports, stores and clocks that a ``Driver`` is constructed with."""
+    """The I/O interfaces, stores and clocks that a ``Driver`` is constructed with."""
 
     make_applier: Callable[[], Applier]
     state_store: StateStore
@@ -58,7 +58,10 @@ class Tape(Protocol):
 
     @property
     def is_driver_asking(self) -> bool:
-        """Whether the driver itself is running, inside a turn but outside any call, so that reads must be recorded."""
+        """Whether the code now running is the driver's own, so that the external values it reads must be recorded.
+
+        This is true during a driver iteration, except inside an intercepted call.
+        """
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = ...) -> _T:
         """Perform or replay a call, and return its result.
@@ -316,7 +319,10 @@ class _Applier:
         self.is_inside_slot = True
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
-        """Continue applying the slot. Its progress is recorded, but not its individual clock readings."""
+        """Continue applying the current slot, through the recording or replaying tape.
+
+        The slot's progress is recorded, but not the applier's individual clock readings.
+        """
         tape, contents, inner, slot = self._tape, self._tape.contents, self._inner, Slot(self.applied_through + 1)
 
         def act() -> Applied:

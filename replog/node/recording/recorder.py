@@ -1,8 +1,8 @@
-"""Record a node's run, turn by turn, so that ``replog sim --replay-record`` can replay it.
+"""Record a node's run, one driver iteration at a time, so that ``replog sim --replay-record`` can replay it.
 
-Each turn is written when it ends, even if it raised, so only the turn in which the process was killed can be missing.
-The start of the run is always retained, because replay must begin there. Once half of the size limit is used, later
-turns rotate through two more files, so that the newest can still be read.
+Each iteration is written when it ends, even if it raised, so only the one in which the process was killed can be
+missing. The start of the run is always retained, because replay must begin there. Once half of the size limit is used,
+later iterations rotate through two more files, so that the newest can still be read.
 
 A write error ends the recording with one warning, and the node continues. Recording never changes the node's behaviour,
 and application data is redacted unless the operator asks for it.
@@ -110,7 +110,8 @@ class Recorder:
         return intercepted(self, dependencies)
 
     def begin(self, driver: Driver, *, recovered: Recovered, seed: int, now_s: float, time_ms: int) -> None:
-        """Write the first frame. From now on, the driver's events and turns must go through this recorder.
+        """Write the recording's first frame. From now on, call ``put`` and ``turn`` on this recorder, not on the
+        driver.
 
         Raises:
             ConfigError: The recording cannot be written.
@@ -160,7 +161,7 @@ class Recorder:
         return _recorded(event, self.contents)
 
     def turn(self, now_s: float, time_ms: int) -> None:
-        """Run ``Driver.turn`` and write its frame, even if the turn raises."""
+        """Run one driver iteration and append it to the recording, even if it raises."""
         driver = self._driver
         self._is_inside, self._entries = True, []
         self._readings = self._over_at = 0
@@ -187,7 +188,9 @@ class Recorder:
         return self._is_inside and not self._is_calling
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = _unchanged) -> _T:
-        """Make a call and record its result. Calls outside a turn are not recorded, as replay does not need them."""
+        """Make a call and record its result. Replay does not need calls outside a driver iteration, so they are
+        skipped.
+        """
         if not self._is_inside:
             return act()
         self._is_calling = True
@@ -211,7 +214,10 @@ class Recorder:
         return value
 
     def reading(self, clock: Callable[[], float]) -> float:
-        """Read the clock. Only the first reading past the turn's deadline is recorded, because nothing else matters."""
+        """Read the clock for the driver, and record the first reading that is past the current iteration's deadline.
+
+        The driver uses the clock only to check that deadline, so replay needs no other reading.
+        """
         now_s = clock()
         if self._is_calling:
             return now_s  # the enclosing call's recorded result captures the effect

@@ -140,7 +140,8 @@ class Contents:
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:
-        """Redact a ``Submit``. The substitute secret matches the substitute key only if the originals matched.
+        """Redact a ``Submit``, replacing its session secret and key with substitutes that match only if the originals
+        did.
 
         The substitute key is not bound to a client name, so the secret alone authorizes it.
         """

@@ -1,1 +1,1 @@
-"""The production implementation of the driver's ports, on trio and threads."""
+"""The production implementation of the driver's I/O interfaces, on trio and threads."""

@@ -21,7 +21,7 @@ from replog.wire.principal import Principal
 
 
 class PeerMemory(Protocol):
-    """Durable storage for the incarnations of known peers and for the cluster's genesis."""
+    """Durable storage for the data directory id of each known peer, and for the id of the log's first batch."""
 
     def refusal_of(self, node: NodeId, incarnation: bytes) -> str: ...
 
@@ -85,8 +85,8 @@ class Handshake:
     def lineage_refusal(self, peer: NodeId, theirs: Lineage) -> str:
         """Return why ``peer`` belongs to another cluster with the same name, or an empty string.
 
-        A node that does not know its own genesis yet accepts peers of only one lineage. Otherwise it could mix the logs
-        of two clusters.
+        Clusters are told apart by the id of their log's first batch. A node that does not know its own yet accepts only
+        peers that agree on that id. Otherwise it could mix the logs of two clusters.
         """
         lineages = {self._identity.node: self._lineage}
         if not self._lineage.genesis:

@@ -1,6 +1,7 @@
-"""Send the requests that ``identity_check`` needs, and convert each result to a driver event.
+"""Ask peers whether this node's disk was reformatted, and convert each result to a driver event.
 
-The request is an ordinary status request, so peers of earlier releases answer it too.
+``identity_check`` decides whom to ask. The request is an ordinary status request, so peers of earlier releases answer
+it too.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from replog.wire.status import decode_status
 
 
 class IdentityRequests:
-    """Runs one task for each open inquiry.
+    """Runs one task for each peer that must be asked whether this node's disk was reformatted.
 
     Args:
         identity: This node's identity.
         check: Says which peers to ask.
         trust: This node's TLS settings.
-        deliver: Hands an event to the driver and takes a turn.
+        deliver: Hands an event to the driver and runs a driver iteration.
     """
 
     def __init__(
@@ -42,7 +43,7 @@ class IdentityRequests:
         self._in_flight: set[NodeId] = set()
 
     async def run(self) -> None:
-        """Send requests until cancelled."""
+        """Ask peers whether this node's disk was reformatted, whenever that is in doubt, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 for peer in self._check.inquiries.keys() - self._in_flight:

@@ -46,8 +46,8 @@ class LinkHandler:
     The driver and the transport both need this object when they are constructed, so they are passed later, to ``open``.
 
     Args:
-        put: Queues an event for the driver's next turn.
-        put_at_once: Queues an event and runs a turn immediately.
+        put: Queues an event for the driver's next iteration.
+        put_at_once: Queues an event and runs a driver iteration immediately.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class LinkHandler:
         self._paused: dict[int, trio.Event] = {}
 
     def open(self, handshake: Handshake, driver: Driver, transport: Transport) -> None:
-        """Finish the setup. Call this before the transport accepts connections."""
+        """Attach the driver and the transport to this handler. Call this before the transport accepts connections."""
         self.handshake = handshake
         self._driver = driver
         self._transport = transport
@@ -106,7 +106,7 @@ class LinkHandler:
         self._put(RefusedByPeer(peer, address, is_about_incarnation))
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None:
-        """Deliver a peer's messages and run a turn immediately, because the peer is waiting for the reply.
+        """Deliver a peer's messages and run the driver immediately, because the peer is waiting for the reply.
 
         Raises:
             FrameError: A message is invalid. The whole frame is discarded.
@@ -142,12 +142,15 @@ class LinkHandler:
             self._put(event)
 
     def _note_genesis(self) -> None:
-        """Persist the genesis outside the state store, so that it survives the removal of the state."""
+        """Persist the id of the log's first batch outside the state store, so that it survives deleting the state."""
         self._genesis = self._driver.applier.genesis
         self.handshake.memory.note_genesis(self._genesis)
 
     def _repeat_handshakes(self) -> None:
-        """Repeat the handshake with the new genesis, and disconnect peers of another cluster with the same name."""
+        """Repeat the peer handshakes once this node has learned the id of its log's first batch (``genesis``).
+
+        A peer with a different id belongs to another cluster with the same name, and is disconnected.
+        """
         self._note_genesis()
         for peer, link in tuple(self._transport.peer_links.items()):
             refusal = self.handshake.lineage_refusal(peer, link.lineage)
@@ -158,7 +161,10 @@ class LinkHandler:
     # --- backpressure ---
 
     def on_turn_taken(self) -> None:
-        """Resume paused clients that have capacity again, and repeat the handshakes if the genesis has changed."""
+        """Resume reading from paused clients that have capacity again, after a driver iteration.
+
+        Also repeat the peer handshakes if the id of the log's first batch, which they carry, has changed.
+        """
         if self._driver.applier.genesis != self._genesis:
             self._repeat_handshakes()
         if not self._paused:

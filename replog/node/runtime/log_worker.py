@@ -29,12 +29,12 @@ SCRUB_SLOTS = 64
 
 
 class LogPort:
-    """Implements ``ports.LogPort`` with a writer thread and trio tasks.
+    """Performs the driver's log I/O (``ports.LogPort``) with a writer thread and trio tasks.
 
     Args:
         log: Receives warnings, from any thread. The callbacks below run on the event loop's thread.
-        put: Queues an event for the driver's next turn.
-        put_at_once: Queues an event and runs a turn immediately.
+        put: Queues an event for the driver's next iteration.
+        put_at_once: Queues an event and runs a driver iteration immediately.
         fail: Stops the node with an error.
         is_state_full: Returns whether the state store has run out of space.
     """
@@ -108,7 +108,7 @@ class LogPort:
         self._token.run_sync_soon(act, event)
 
     def _soon(self, event: Event) -> None:
-        """Queue an event for the driver's next turn. Safe to call from any thread."""
+        """Queue an event for the driver's next iteration. Safe to call from any thread."""
         self._on_loop(self._put, event)
 
     # --- writing ---
@@ -126,7 +126,7 @@ class LogPort:
         return False
 
     def _on_durable(self, written: Event) -> None:
-        """Run a turn directly, so that messages held for the write are sent without a task switch."""
+        """Report a durable write and run the driver at once, so that waiting messages need no task switch."""
         if not self._is_closed:
             self._put_at_once(written)
 
@@ -154,7 +154,10 @@ class LogPort:
         self._writer.request_compaction(through)
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Move the compaction point to an installed snapshot. The completion is ordered with those of compactions."""
+        """Move the log's compaction point to the last slot of an installed snapshot.
+
+        The completion event is delivered in order with those of ordinary compactions.
+        """
         self._writer.request_floor(through, membership, lambda: self._soon(FloorInstalled(through)))
 
     def abstain(self, reason: str) -> None:

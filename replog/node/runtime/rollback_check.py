@@ -38,7 +38,7 @@ class RollbackCheck:
 
     Args:
         peer_handler: Holds the suspected rollbacks and the peers' addresses.
-        deliver: Queues an event for the driver and runs a turn.
+        deliver: Queues an event for the driver and runs a driver iteration.
         ask: Sends the request to one address.
     """
 
@@ -54,7 +54,7 @@ class RollbackCheck:
         """For each peer, the time of the last warning that it does not answer."""
 
     async def run(self) -> None:
-        """Query the peers periodically until cancelled."""
+        """Periodically query the peers that claim that this node's disk was rolled back, until cancelled."""
         while True:
             await trio.sleep(ASKED_EACH_S)
             async with trio.open_nursery() as nursery:
@@ -62,7 +62,7 @@ class RollbackCheck:
                     nursery.start_soon(self._verify, peer)
 
     async def _verify(self, peer: NodeId) -> None:
-        """Query ``peer`` at each of its addresses until the suspicion is confirmed or cleared."""
+        """Query ``peer`` at each of its addresses until its claim that this node lost data is confirmed or cleared."""
         route = self._peer_handler.address_book.routes.get(peer)
         problems = []
         for address in route.addresses if route else ():
@@ -86,9 +86,11 @@ class RollbackCheck:
             self._log.warning("memory_doubted", peer=node_name(peer), reason=reason, next=step)
 
     def _watermark_from(self, peer: NodeId, answer: Answer[Status]) -> Remembered | None:
-        """Return the watermark that ``peer`` has recorded for this node, or None if ``answer`` is not from that peer.
+        """Return the highest slot and ballot that ``peer`` has seen from this node; None if ``answer`` is not the
+        peer's.
 
-        This node has acknowledged nothing to the peer since the suspicion began.
+        This node has acknowledged nothing to the peer since the peer claimed a rollback, so the values cannot have
+        grown.
         """
         if answer.reply is None:
             return None

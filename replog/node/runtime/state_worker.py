@@ -14,7 +14,7 @@ from .threads import in_thread
 
 
 class StatePort:
-    """Implements ``ports.StatePort``. It runs one job at a time and passes each ``StateJobDone`` to ``put``."""
+    """Runs the state store's background jobs one at a time in a thread, and passes each result event to ``put``."""
 
     def __init__(self, store: StateStore, put: Callable[[Event], None]) -> None:
         self._store = store

@@ -9,7 +9,7 @@ import trio
 
 
 class Alarm:
-    """A timer that calls ``ring`` at its deadline. The node resets it after each turn."""
+    """A timer that calls ``ring`` at its deadline. The node resets it after each driver iteration."""
 
     def __init__(self, ring: Callable[[], None]) -> None:
         self._ring = ring

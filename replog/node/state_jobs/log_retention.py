@@ -44,7 +44,9 @@ class LogRetention:
             self._steps[node] = _Step(applied_through, now_s, peer.asked_round)
 
     def held_through(self, through: Slot, now_s: float) -> Slot:
-        """Return the last slot that all tracked peers have, at most ``through``."""
+        """Return how far the log may be compacted, at most to ``through``, without dropping slots that these peers
+        need.
+        """
         if not self._steps:
             return through
         for node, step in list(self._steps.items()):

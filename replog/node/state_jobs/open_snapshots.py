@@ -100,7 +100,7 @@ class OpenSnapshots:
                     entry.on_read(link, now_s)
 
     def fetched_through(self, through: Slot, now_s: float) -> Slot:
-        """Return the slot, at most ``through``, above which peers that are fetching a snapshot need the log."""
+        """Return how far the log may be compacted, at most to ``through``, while peers are fetching snapshots."""
         if not self._kept:
             return through
         self._check_transfers(now_s)
@@ -123,7 +123,8 @@ class OpenSnapshots:
                 self._close(entry)
 
     def make_room(self, now_s: float) -> None:
-        """Close the snapshots after a flush ran out of space, because they block page reuse and map resizing.
+        """Close the open snapshots after a flush ran out of space: they stop LMDB from reusing pages and growing its
+        map.
 
         If the flush also failed with none open, they are not the cause. Peers may then keep fetching, because this
         state may be the only copy of data that they need.

@@ -1,6 +1,6 @@
 """Schedule the state store's background jobs: flushes, scrubs, and sending and receiving snapshots (sans-IO).
 
-Jobs run one at a time, because they all use the same file. The state port runs each job, in a thread or in simulated
+Jobs run one at a time, because they all use the same file. A ``StatePort`` runs each job, in a thread or in simulated
 time, and reports the result with ``StateJobDone``. The Paxos core decides when a snapshot is needed.
 
 No flush may start between the installation of a snapshot and the matching update of the log's compaction point.
@@ -56,8 +56,8 @@ class StateJobs:
     Args:
         position: Provides the current applier, which is replaced when a snapshot is installed.
         now_s: The monotonic time at startup.
-        turn_now_s: Returns the monotonic time of the current turn.
-        turn_time_ms: Returns the wall-clock time of the current turn.
+        turn_now_s: Returns the monotonic time of the current driver iteration.
+        turn_time_ms: Returns the wall-clock time of the current driver iteration.
         send_to_peer: Sends a snapshot chunk to a peer.
         send_to_client: Queues a message for a client that is taking a backup.
         on_flush_begun: Called when a flush has taken the buffered writes.
@@ -125,7 +125,7 @@ class StateJobs:
 
     @property
     def has_state(self) -> bool:
-        """Whether this node has a state to read. A witness has none."""
+        """Whether this node stores the state machine's data. A witness, which stores only the log, does not."""
         return not self._position.applier.is_bare
 
     def is_open(self, closing: CloseSession) -> bool | None:
@@ -135,9 +135,9 @@ class StateJobs:
     def send(self, request: Asked) -> None:
         """Handle a request for a snapshot chunk.
 
-        A witness gets no data, only the position where its log continues. The same holds for a witness that has not yet
-        learned of its removal. A node with a state is never sent such an empty snapshot, even if it was removed,
-        because its state may be the last copy.
+        A witness (a member that stores only the log) gets an empty snapshot with just the position where its log
+        continues. So does a removed witness that has not yet learned of its removal. A node that stores the state never
+        gets an empty snapshot, even if it was removed, because its state may be the last copy.
         """
         replica = self._replica
         if not self.has_state:
@@ -166,7 +166,7 @@ class StateJobs:
         return noted_ms if noted_ms <= self._turn_time_ms() else 0
 
     def store(self, chunk: ReceivedChunk) -> None:
-        """Queue a received chunk. The core requests one chunk at a time, so the queue stays short."""
+        """Queue a received snapshot chunk for writing. The core requests one at a time, so the queue stays short."""
         self._chunks.append(chunk)
 
     def sizes(self) -> list[Size]:
@@ -238,7 +238,10 @@ class StateJobs:
         return None
 
     def set_aside(self) -> bool:
-        """Start a flush if one is due and no slot is partly applied. Return whether one is waiting to be written."""
+        """Start a flush of the state if one is due and no slot is partly applied.
+
+        Returns whether a flush has collected changes that are still waiting to be written to disk.
+        """
         applier, is_due = self._position.applier, self._turn_now_s() >= self._flush_at_s and not self.is_installing
         if is_due and not (self._is_flush_unfinished or applier.is_flushed) and applier.begin_flush():
             self._is_flush_unfinished = True
@@ -254,7 +257,7 @@ class StateJobs:
         return ReadChunk(snapshot, request.target, position, self._options.state_piece_bytes)
 
     def deadline_s(self) -> float:
-        """Return the time at which ``next_job`` may next have a timer-driven job."""
+        """Return the earliest time at which a timer makes a background job due, so that the driver can wake up then."""
         if self._job is not None:
             return math.inf
         if self._next is not None:

@@ -22,10 +22,10 @@ REASON: Final = "this node is a witness: it keeps the log and no state"
 
 
 def is_misplaced(state: Path, log: LogStore) -> bool:
-    """Return whether the ``state`` directory was a witness's although the node is now a full member.
+    """Return whether a full member's ``state`` directory is left over from when the node was a log-only witness.
 
-    This happens when the node had another id before. The directory holds only a position, so the node starts without a
-    state and fetches a snapshot.
+    This happens when the node had another id before. The directory holds only a log position, so the node starts
+    without a state and fetches a snapshot.
     """
     try:
         with open_records_read_only(state) as records:

@@ -38,7 +38,7 @@ class TlsPolicy:
 
     @property
     def shown(self) -> Credentials | TlsOptions:
-        """The credentials for this node's own requests. The files are not re-read, because they may be half copied."""
+        """The TLS credentials for this node's outgoing requests. The files are not re-read: they may be half copied."""
         return self.credentials or TLS_OFF
 
     async def on_accepted(self, link: Link) -> None:
@@ -81,7 +81,7 @@ class TlsPolicy:
             raise Untrusted(why)
 
     def refusal_of(self, link: Link, hello: Hello) -> str:
-        """Return why the certificate does not match the node id in ``hello``, or an empty string. Clients pass."""
+        """Return why a peer's certificate does not match the id in ``hello``. Empty if it does, or for a client."""
         return identity_mismatch(link.principal, NodeId(hello.node)) if hello.node else ""
 
 

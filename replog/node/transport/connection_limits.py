@@ -75,7 +75,10 @@ def compute_connection_limits(clients_wanted: int, member_count: int, descriptor
 
 
 def reserve_connection_limits(clients_wanted: int, member_count: int) -> ConnectionLimits:
-    """Return this process's connection limits. Only a dedicated process raises its descriptor limit for them."""
+    """Compute this process's connection limits from its file descriptor limit.
+
+    The descriptor limit is raised first, but only in a process that is dedicated to the node.
+    """
     wanted = clients_wanted + _PENDING_MAX + _reserve(member_count)
     return compute_connection_limits(clients_wanted, member_count, take_descriptors(wanted))
 
@@ -116,7 +119,7 @@ class _ConnectionsByOwner:
                 del self._of[owner]
 
     def close_one(self, *, is_newest: bool = False, above: int = 0) -> bool:
-        """Close one connection of the largest owner if it has more than ``above``. Return whether one was closed."""
+        """Close a connection of the owner that has the most, if it has over ``above``. Return whether one closed."""
         most = max(self._of.values(), key=len, default={})
         if len(most) <= above:
             return False
@@ -152,9 +155,10 @@ class ConnectionLimiter:
         self._pending.add(link, _host_of(link))
 
     def seat(self, link: Link, *, is_visitor: bool) -> str:
-        """Admit a client after its handshake. Return the reason for a refusal, or an empty string.
+        """Give a client a connection slot after its handshake. Return the reason for a refusal, or an empty string.
 
-        If all slots are taken, an owner with at least two more connections than the newcomer's loses one.
+        If all slots are taken, a client identity or address that has at least two more connections than the newcomer's
+        loses one.
         """
         self._pending.discard(link)
         host, name = _host_of(link), str(link.principal) if link.principal.kind else ""
@@ -175,11 +179,11 @@ class ConnectionLimiter:
 
     @property
     def clients(self) -> tuple[Link, ...]:
-        """The admitted client connections, excluding those in one-shot slots."""
+        """The accepted client connections, excluding the single-request connections in the reserved extra slots."""
         return tuple(self._clients)
 
     def is_visiting(self, link: Link) -> bool:
-        """Return whether the connection occupies a slot reserved for one-shot connections."""
+        """Return whether the connection occupies one of the extra slots reserved for single-request connections."""
         return link in self._visitors
 
     def leave(self, link: Link) -> None:

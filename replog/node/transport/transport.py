@@ -246,7 +246,7 @@ class Transport:
         """Serve one connection until it ends. An error closes only this connection.
 
         Raises:
-            StorageError: A peer's incarnation could not be stored, which is fatal to the node.
+            StorageError: A peer's data directory id could not be stored, which is fatal to the node.
         """
         link: Link | None = None
         other = address_of(sock)
@@ -361,7 +361,9 @@ class Transport:
         return refusal
 
     def _admit_peer(self, peer: NodeId) -> str:
-        """Admit any member, and at most ``GUESTS_MAX`` non-member nodes, which is the Paxos core's limit."""
+        """Accept any member's connection, but only as many non-member nodes as the Paxos core can track
+        (``GUESTS_MAX``).
+        """
         members = self._dialer.routes.keys()
         if peer in members or peer in self._peers or len(self._peers.keys() - members) < GUESTS_MAX:
             return ""

@@ -164,7 +164,7 @@ def wanted(
 
 def lost_to_another(version: int) -> ChangeRefused:
     """Return the error for a membership change that failed because a concurrent change was committed as ``version``."""
-    message = f"not done: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
+    message = f"the change was not made: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
     return ChangeRefused(message, code=LOST_TO_ANOTHER)
 
 

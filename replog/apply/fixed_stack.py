@@ -69,7 +69,8 @@ def depth() -> int:
         if message not in _depths:
             _depths[message] = int(message.partition("recursion depth ")[2].partition(":")[0])
         return _depths[message]
-    raise AssertionError("a recursion limit of 1 was accepted")  # every interpreter rejects a limit this low
+    # every interpreter rejects a limit this low
+    raise AssertionError("cannot measure the stack depth: sys.setrecursionlimit(1) did not raise RecursionError")
 
 
 def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:

@@ -23,7 +23,7 @@ def load_state_machine(text: str) -> StateMachine:
         ConfigError: The name is malformed, the import or the constructor fails, or the class is not a ``StateMachine``.
     """
     if not isinstance(text, str) or not all(text.partition(":")):
-        raise ConfigError(f"state machine {text!r:.100} is not module:Class, like shop_sm:Shop.")
+        raise ConfigError(f"state machine {text!r:.100} is not module:Class; write a name like shop_sm:Shop.")
     module_name, _, class_name = text.partition(":")
     module = call_user_code(f"state machine {text} can't be loaded", lambda: importlib.import_module(module_name))
     found = getattr(module, class_name, None)

@@ -106,7 +106,8 @@ def refuse_other_python(terms: Mapping[str, str]) -> None:
     python = terms.get("Python", python_tag())
     if python != python_tag():
         raise Refused(
-            f"the log was run by Python {python}, and {python_tag()} might compute a different state; use {python}."
+            f"cannot replay the log: it was run by Python {python}, and this process's "
+            f"{python_tag()} might compute a different state; use {python}."
         )
 
 

@@ -88,5 +88,5 @@ def parse_node(text: str) -> NodeId:
     digits = text.strip().removeprefix("n")
     is_number = digits.isascii() and digits.isdigit() and len(digits) <= len(str(NODE_MAX))
     if not is_number or not 0 < int(digits) < NODE_MAX:  # leave room for the next unused id
-        raise ValueError(f"{text!r:.100} is no node; write n1, n2, ...")
+        raise ValueError(f"{text!r:.100} is not a node id; write n1, n2, ...")
     return NodeId(int(digits))

@@ -59,11 +59,13 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         if not self.voters:
             raise ValueError("a membership needs at least one voter")
         if list(self.voters) != sorted(set(self.voters)) or list(self.learners) != sorted(set(self.learners)):
-            raise ValueError(f"members must be ascending and distinct: {self.voters} / {self.learners}")
+            raise ValueError(
+                f"voters {self.voters} and learners {self.learners} must each be ascending and distinct node ids"
+            )
         if set(self.voters) & set(self.learners):
             raise ValueError("a node must not be both a voter and a learner")
         if not self.states:
-            raise ValueError("a membership needs a voter that keeps the state")
+            raise ValueError("invalid membership: no voter keeps the state; at least one must not be a witness")
         if self.next_node and self.next_node <= max(self.members):
             raise ValueError(f"next_node (n{self.next_node}) must be above the highest member (n{max(self.members)})")
         self._check_described()
@@ -71,12 +73,16 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
     def _check_described(self) -> None:
         nodes = [member.node for member in self.described]
         if nodes != sorted(set(nodes)) or not set(nodes) <= set(self.members):
-            raise ValueError(f"members described must be members, ascending and distinct: {nodes}")
+            raise ValueError(
+                f"invalid membership: the ids of its member records {nodes} must be members, ascending and distinct"
+            )
         for member in self.described:
             if len(member.address) > ADDRESS_CHARACTERS_MAX:
                 raise ValueError(f"the address of n{member.node} has more than {ADDRESS_CHARACTERS_MAX} characters")
             if len(member.incarnation) > INCARNATION_BYTES_MAX:
-                raise ValueError(f"the incarnation of n{member.node} has more than {INCARNATION_BYTES_MAX} bytes")
+                raise ValueError(
+                    f"the incarnation (data directory id) of n{member.node} has more than {INCARNATION_BYTES_MAX} bytes"
+                )
 
     @property
     def witnesses(self) -> tuple[NodeId, ...]:

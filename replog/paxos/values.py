@@ -61,7 +61,7 @@ def decode_value(data: bytes) -> SlotValue:
             them. The slot is still chosen, and every replica treats it alike. No other exception is raised.
     """
     if data[:2] not in _STARTS:
-        raise MalformedValue("the first bytes match no slot value that this release knows")
+        raise MalformedValue("cannot decode the log entry: its first bytes match no entry type that this release knows")
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

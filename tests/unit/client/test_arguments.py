@@ -89,7 +89,7 @@ async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
                 with pytest.raises((TypeError, ValueError)) as caught:
                     await ends(call(**given))
                 said = str(caught.value)
-                assert argument in said or "is no node" in said or "host" in said, (argument, wrong, said)
+                assert argument in said or "is not a node id" in said or "host" in said, (argument, wrong, said)
                 assert len(said) < 1_000
         assert (await client.submit(b"a")).reply == b"reply"
         assert node.visits == 1

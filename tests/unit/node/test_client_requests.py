@@ -288,7 +288,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         with pytest.raises(Refused, match="not handed over: n9 is not a voter"):
             await client.transfer_leadership("n9")
-        with pytest.raises(ValueError, match="'two' is no node"):
+        with pytest.raises(ValueError, match="'two' is not a node id"):
             await client.transfer_leadership("two")
 
 

@@ -94,7 +94,7 @@ def test_a_replica_in_an_asyncio_program(run: Any, config: replog.ReplicaConfig)
     ("setting", "said"),
     [
         ({"members": ["127.0.0.1:7101"]}, "members must map nodes to addresses"),
-        ({"members": {"m1": "127.0.0.1:7101"}}, "members: 'm1' is no node; write n1, n2"),
+        ({"members": {"m1": "127.0.0.1:7101"}}, "members: 'm1' is not a node id; write n1, n2"),
         ({"members": {b"n1": "127.0.0.1:7101"}}, "members: b'n1' is not a node name"),
         ({"members": {"n1": 7101}}, "members: the address of 'n1' must be a .host:port. string, not 7101"),
         ({"members": {"n1": ("127.0.0.1", 7101)}}, "must be a .host:port. string"),
@@ -134,7 +134,7 @@ def test_an_address_is_exactly_text() -> None:
 )  # fmt: skip
 def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -> None:
     """Nothing is made."""
-    with pytest.raises(replog.ConfigError, match=next(iter(wrong)) + "|is no node|not among the members"):
+    with pytest.raises(replog.ConfigError, match=next(iter(wrong)) + "|is not a node id|not among the members"):
         replog.format_directory(tmp_path / "n1", **{"node": "n1", "members": ["n1"], "cluster": "test", **wrong})
     assert not (tmp_path / "n1").exists()
 

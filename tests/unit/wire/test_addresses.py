@@ -90,5 +90,5 @@ def test_a_node_is_named_by_its_number(text: str, node: int) -> None:
 )
 def test_what_names_no_node_is_refused(text: str) -> None:
     """Zero, signs, other digits, numbers that no record can hold, and the one that has none above it."""
-    with pytest.raises(ValueError, match="is no node; write n1"):
+    with pytest.raises(ValueError, match="is not a node id; write n1"):
         parse_node(text)

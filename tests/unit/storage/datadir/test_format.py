@@ -31,8 +31,8 @@ def test_a_directory_is_formatted_by_names_or_by_values(tmp_path: Path) -> None:
     ("node", "members", "words"),
     [
         ("n4", MEMBERS, "node n4 is not among the members n1, n2, n3"),
-        ("one", MEMBERS, "'one' is no node"),
-        ("n1", ["n1", ""], "'' is no node"),
+        ("one", MEMBERS, "'one' is not a node id"),
+        ("n1", ["n1", ""], "'' is not a node id"),
     ],
 )
 def test_a_wrong_name_formats_nothing(tmp_path: Path, node: str, members: list[str], words: str) -> None:
@@ -53,7 +53,7 @@ def test_settings_made_in_a_program_take_text_for_paths_and_nodes(tmp_path: Path
     """What a file may say, a program may say."""
     config = replog.ReplicaConfig(data_dir=str(tmp_path), members={"n1": "127.0.0.1:7101"})
     assert (config.data_dir, config.members) == (tmp_path, {replog.NodeId(1): "127.0.0.1:7101"})
-    with pytest.raises(ValueError, match="is no node; write n1"):
+    with pytest.raises(ValueError, match="is not a node id; write n1"):
         replog.ReplicaConfig(data_dir=tmp_path, members={"one": "127.0.0.1:7101"})
 
 

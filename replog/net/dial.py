@@ -159,7 +159,10 @@ async def secure_dialled(link: Link, credentials: Credentials) -> None:
 
 
 def split_advertised_address(address: str) -> tuple[str, int]:
-    """Split an address that a node may have advertised. Raise ``OSError`` if it is malformed, as if unreachable."""
+    """Split a node's advertised address into host and port.
+
+    A malformed address raises ``OSError``, so that callers treat that node as unreachable.
+    """
     try:
         return split_address(address)
     except ValueError as error:

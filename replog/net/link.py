@@ -1,8 +1,8 @@
 """A framed TCP connection with non-blocking writes and large reads.
 
-The driver writes one frame per link in each turn. ``write`` never waits. It sends directly, because handing the frame
-to a task would cost more than the send. Data that the socket does not accept is buffered up to a limit, and a per-link
-task sends it when the socket becomes writable.
+The driver writes one frame per link in each iteration of its loop. ``write`` never waits. It sends directly, because
+handing the frame to a task would cost more than the send. Data that the socket does not accept is buffered up to a
+limit, and a per-link task sends it when the socket becomes writable.
 
 A link needs only socket readiness from the event loop, so it works under both trio (nodes) and asyncio (some clients).
 After ``secure``, the same link sends and receives through a ``TlsSocket``.
@@ -306,7 +306,10 @@ class Link:
                 return frames
 
     async def receive_some(self) -> Sequence[tuple[Kind, bytes]]:
-        """Wait for data and return the frames that it completes, possibly none. Raises as ``receive`` does."""
+        """Wait for data and return the frames that it completes, possibly none.
+
+        Raise ``LinkClosed`` if the connection closed, or ``FrameError`` if the bytes are not a valid frame.
+        """
         while True:
             if self.is_closed:
                 raise LinkClosed("this end closed the link")

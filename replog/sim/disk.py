@@ -54,7 +54,7 @@ class SimLogStore(MemoryLogStore):
         self._is_failing = False
 
     def recover(self) -> Recovered:
-        """Implement ``LogStore.recover``, marking the log as untrusted if its promise is corrupt."""
+        """Recover the log at startup. If the promise is corrupt, mark the log untrusted so the node stops voting."""
         if self._is_promise_damaged:
             self.distrust_if("the promise record is damaged")
         return super().recover()
@@ -88,7 +88,7 @@ class SimLogStore(MemoryLogStore):
             self.slots[slot] = _flipped(self.slots[slot])
 
     def undamage(self, slot: Slot) -> None:
-        """Undo ``damage`` for ``slot``."""
+        """Repair the injected corruption of ``slot`` by flipping its bit back."""
         if slot in self.damaged:
             self.damaged.discard(slot)
             self.slots[slot] = _flipped(self.slots[slot])
@@ -155,13 +155,13 @@ class SimDisk(SimLogStore):
         return JournaledLogStore(self.log, self.file, is_wanted=is_journaled, clock=clock)
 
     def emptied(self, incarnation: bytes) -> SimDisk:
-        """Return an empty disk of the same size for the same node, formatted as ``incarnation``."""
+        """Return an empty disk of the same size for the same node, with ``incarnation`` as its data directory id."""
         cluster, membership = self.identity.cluster, self.identity.membership
         size = self.file.size_bytes
         return SimDisk(cluster, self.identity.node, incarnation, membership, random=self.random, journal_bytes=size)
 
     def follow_log(self) -> None:
-        """Reset the record of durable data to the log's content, after a process has replayed the journal."""
+        """Reset the checkers' view of what is durable to the log's content, after a restart replays the journal."""
         log = self.log
         self.promise, self.membership, self.distrust = log.promise, log.membership, log.distrust
         self.slots, self.damaged = dict(log.slots), set(log.damaged)
@@ -193,7 +193,7 @@ class SimDisk(SimLogStore):
             self.replace()
 
     def replace(self) -> None:
-        """Clear the injected write failure and ``has_failed``."""
+        """Simulate replacing a failed device: writes succeed again, and the stored data is kept."""
         super().replace()
         self.has_failed = False
 
@@ -227,7 +227,7 @@ class SimDisk(SimLogStore):
             self.file.damage(place)
 
     def undamage(self, slot: Slot) -> None:
-        """Undo ``damage`` for a record in the log."""
+        """Repair the injected corruption of a log record by flipping its bit back."""
         self.log.undamage(slot)
         super().undamage(slot)
 
@@ -284,7 +284,7 @@ class _Log(SimLogStore):
         return self.compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Implement ``LogStore.install_floor`` as one write step."""
+        """Move the log's compaction point to ``through``, as after a snapshot install, in one step that can fail."""
         self._step()
         super().install_floor(through, membership)
         self._disk.on_dropped(self.compacted_through, self.membership)

@@ -1,11 +1,11 @@
 """Replays a node's recorded execution trace through the production driver.
 
 Each call that the driver makes is compared with the recorded call and gets the recorded result. Replay stops at the
-first difference and reports it with the events of that turn. A difference means that the code has changed, or that the
-driver depends on something that was not recorded. Replay reads no files other than the recording.
+first difference and reports it with the events of that driver iteration (turn). A difference means that the code has
+changed, or that the driver depends on something that was not recorded. Replay reads no files other than the recording.
 
-If the recording exceeded its size limit, its newest turns are printed but not replayed, because the turns before them
-are missing.
+If the recording exceeded its size limit, its newest iterations are printed but not replayed, because the ones before
+them are missing.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class RecordedDifference(msgspec.Struct, frozen=True):
     """The first difference between a recording and its replay.
 
     Attributes:
-        turn: The number of the turn, or 0 for startup.
+        turn: The number of the driver iteration (turn), or 0 for startup.
         first_event: The number of the turn's first event.
         last_event: The number of the turn's last event. It is below ``first_event`` if the turn had no events.
         events: One line for each event of the turn.
@@ -72,7 +72,7 @@ class RecordReplay(msgspec.Struct, frozen=True):
     """The result of replaying a recording.
 
     Attributes:
-        turns_told: The number of newest turns that were printed but could not be replayed.
+        turns_told: The number of newest driver iterations (turns) that were printed but could not be replayed.
         ended: The name of the error that stopped the node in the last replayed turn, or "".
     """
 
@@ -95,7 +95,10 @@ class _Differs(BaseException):
 
 
 class E(Exception):
-    """A stand-in for a recorded exception of another type. Its message to a client has the recorded length."""
+    """A stand-in for a recorded exception whose type the replay does not recreate.
+
+    Its text is padded so that the error reply to the client has the same length as in the recording.
+    """
 
     def __init__(self, name: str, told_bytes: int) -> None:
         super().__init__(" " * (told_bytes - len("E: ")))
@@ -137,7 +140,7 @@ class _ReadingTape:
         self.begin(beginning.entries, 0)
 
     def begin(self, entries: Iterable[Entry], over_at: int) -> None:
-        """Start a new turn with its recorded entries."""
+        """Start replaying one driver iteration, given the calls that were recorded for it."""
         self._entries = deque(entries)
         self._readings, self._over_at = 0, over_at
 
@@ -164,13 +167,13 @@ class _ReadingTape:
         return None
 
     def end(self) -> None:
-        """Check that the recording has no further calls in the turn that just ended."""
+        """Check that the replayed driver made every call that was recorded for the iteration that just ended."""
         call = self._next_call()
         if call is not None:
             self.differ(call.line, _NOTHING)
 
     def differ(self, recorded: str, here: str) -> NoReturn:
-        """Raise the first difference. Later ones are ignored because they may be consequences of the first."""
+        """Abort the replay at its first difference from the recording. Ignore later ones, which it may have caused."""
         self.differs = self.differs or _Differs(recorded, here)
         raise self.differs
 
@@ -192,7 +195,7 @@ class _ReadingTape:
 
 
 class _ReplayedNode:
-    """A driver that is rebuilt from the start of a recording and replayed turn by turn."""
+    """A driver that is rebuilt from the start of a recording and replayed one iteration at a time."""
 
     def __init__(self, beginning: Beginning, say: Say) -> None:
         self._say = say
@@ -234,7 +237,7 @@ class _ReplayedNode:
         self._driver.put(_driver_event(event, self._jobs.job))
 
     def take(self, turn: Turn) -> RecordedDifference | None:
-        """Print and replay one turn. Return the difference from the recording, or None."""
+        """Print and replay one recorded driver iteration. Return the difference from the recording, or None."""
         for line in _turn_lines(turn, self.node):
             self._say(line)
         try:
@@ -276,7 +279,7 @@ def _ending(error: str, text: str) -> str:
 
 
 def _turn_lines(turn: Turn, node: Any) -> Iterator[str]:
-    """Yield the output lines for a turn and its events."""
+    """Yield the output lines for one recorded driver iteration and its events."""
     yield f"turn {turn.number} at {turn.now_s:.6f} s, clock {turn.time_ms} ms"
     for number, event in enumerate(turn.events, turn.first_event):
         yield f"  event {number}: {event_line(node, event)}"
@@ -349,7 +352,7 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
 
 
 def _print_newest(path: Path, beginning: Beginning, say: Say) -> int:
-    """Print the newest turns, which did not fit in the main file of the recording, and return their number."""
+    """Print the newest driver iterations, which did not fit in the recording's main file, and return their number."""
     turns = 0
     for suffix in (OLDER, NEWEST):
         newest = path.with_name(path.name + suffix)

@@ -215,7 +215,7 @@ class Simulation:
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
     def _is_fit(self, leader: Host, up: list[Host]) -> bool:
-        """Return False if the leader's disk is full while another voter has free space."""
+        """Return whether the liveness check accepts this leader: its disk has space, or no running voter's has."""
         voters = [host for host in up if self.checker.members.newest.is_voter(host.node)]
         return not leader.faults.is_full or all(host.faults.is_full for host in voters)
 

@@ -80,7 +80,10 @@ class Register(StateMachine):
         return b"parsed"
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        """Return the registers with a prefix. If the register is empty, ``!name`` raises and ``?name`` exits."""
+        """Return the registers whose names have a given prefix.
+
+        To test failing reads, the query ``!name`` raises an exception and ``?name`` exits if that register is empty.
+        """
         if request[:1] in (b"!", b"?") and view.get(request[1:]) is None:
             raise KeyError(request) if request.startswith(b"!") else SystemExit(7)
         return b";".join(b"%s=%s" % pair for pair in view.scan(request.lstrip(b"!?")))

@@ -117,7 +117,7 @@ class ChangeMembersRequest(msgspec.Struct, array_like=True, frozen=True, gc=Fals
 
     Attributes:
         if_version: The membership version that the change requires (compare-and-set), or 0 for any version.
-        described: New addresses and incarnations of members.
+        described: New addresses and data directory ids of members.
         is_dry_run: Whether to only check that the change would be accepted.
     """
 
@@ -217,9 +217,9 @@ class Entries(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=48):
 
     No entries and ``compacted_through`` > 0 mean that the requested start has been compacted.
 
-    ``genesis`` identifies the first batch of the log (``values.genesis_of``). It is sent once per connection, in a
-    message of its own, before any batch. It is empty if the node has applied no batch or an older release did not
-    record it.
+    ``genesis`` is the hash of the log's first batch, which identifies the log (``values.genesis_of``). It is sent once
+    per connection, in a message of its own, before any batch. It is empty if the node has applied no batch or an older
+    release did not record it.
     """
 
     entries: list[LogEntry]

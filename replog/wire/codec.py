@@ -1,4 +1,4 @@
-"""Encodes messages into frames and decodes them. All messages for one link in one driver turn share a frame.
+"""Encodes messages into frames and decodes them. A link's messages from one driver iteration share a frame.
 
 A frame is a 13-byte header followed by a payload. All integers are big-endian:
 
@@ -80,9 +80,10 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
         node: The sender's node id, or 0 for a client.
         terms: The sender's compatibility parameters (see ``apply.compatibility``). Clients send none.
         version: The sender's membership version, or 0 if not specified.
-        remembered: The watermark that the sender has recorded for the receiver, to detect a disk rollback (P9).
+        remembered: The highest slot and promise that the sender has seen from the receiver, to detect a disk
+            rollback (P9).
         sought: The id of the node that the sender expects to reach, or 0 if not specified.
-        lineage: Distinguishes clusters that have the same cluster id.
+        lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
     """
 
     cluster: bytes
@@ -107,9 +108,9 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
         version: The node's membership version.
         replaces: The id of the cluster from which this one was restored, or empty.
         name: The client's authenticated identity, which exclusively owns its sessions (see ``apply.submissions``).
-        remembered: The watermark that this node has recorded for the connecting node, as in ``Hello``.
+        remembered: The highest slot and promise seen from the connecting node, to detect a disk rollback (P9).
         is_leading: Whether the node believes that it is the leader. True if not specified.
-        lineage: The node's lineage, as in ``Hello``.
+        lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
     """
 
     cluster: bytes

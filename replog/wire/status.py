@@ -121,11 +121,11 @@ class NodeStatus:
         digest: The running digest of the state at ``applied_through``, in hex.
         checkpoint_slot, checkpoint_digest: The newest slot at which replicas compare digests, and its digest.
         is_voter: Whether the node is a voter in the membership.
-        is_voting: Whether the node actually votes. It abstains if it cannot trust its disk (P9, P10).
+        is_voting: Whether the node actually votes. It stops voting if it cannot trust its disk (P9, P10).
         is_doubted: Whether a peer's report suggests that this node's disk was rolled back. Until that is resolved, the
             node does not vote and ignores its peers (P9).
-        is_reformatted: Whether the node abstains because a peer knows it by another incarnation (P9).
-        awaited_peers: The peers that the node must try before it votes, because it started with an empty log (P9).
+        is_reformatted: Whether the node does not vote because a peer knows it by another data directory id (P9).
+        awaited_peers: The peers that the node must try to reach before voting, as its log started empty (P9).
         is_storage_full: Whether the node refuses new commands for lack of space.
         is_quota_full: Whether the exhausted limit is `[log] bytes_max` rather than the disk.
         is_address_space_full: Whether the exhausted limit is the address space for mapping the state.
@@ -147,7 +147,7 @@ class NodeStatus:
         witnesses: The voters and learners that store the log but no state.
         next_node: The lowest node name that no member has ever used.
         incarnations: Each member's incarnation (data directory id) according to the log, in hex.
-        met: The incarnation that this node has recorded for each peer. It refuses any other incarnation.
+        met: The data directory id that this node has recorded for each peer. It refuses any other id.
         addressed: The members whose address is stored in the log. The other addresses come from local configuration.
         removed: The most recent node names that are used up and belong to no member.
         may_wipe_removed: Whether this node leads and a quorum of voters follows the newest membership, so that removed
@@ -157,7 +157,7 @@ class NodeStatus:
         learners_behind: How many slots the state of each responsive learner is behind this node's log.
         is_fetching: Whether the node is waiting for or receiving a snapshot.
         fetched_bytes: The snapshot bytes received so far. Other nodes' ``state_bytes`` approximates the total.
-        abstaining: The peers that report that they abstain because they cannot trust their disks.
+        abstaining: The peers that report that they do not vote because they cannot trust their disks.
         links: For each peer, a short reason why this node receives nothing from it, or empty if it is responsive.
         members: The address of each member, such as ``{"n1": "host:port"}``.
         agreed_through: The last slot after which a quorum is known to have the same state as this node.

@@ -141,7 +141,7 @@ def credentials_of(tls: TlsChoice | Credentials) -> Credentials | None:
 def read_once(tls: TlsChoice | Credentials) -> Credentials | TlsOptions:
     """Load the TLS files once, and return a ``tls`` argument that many requests can share.
 
-    This raises the errors of ``credentials_of`` once, before any request is sent.
+    Unusable files therefore raise ``ConfigError`` once, before any request is sent.
     """
     return credentials_of(tls) or TLS_OFF
 
@@ -204,7 +204,10 @@ class Credentials:
         return "renewed" if self._files.authorities == before.authorities else "other authorities"
 
     def _check_holder(self, found: Certificate) -> None:
-        """Reject a certificate with another identity. Open links would hide the mistake until they reconnect."""
+        """Reject a reloaded certificate that names another node or cluster.
+
+        Otherwise the mistake would go unnoticed until the open connections had to reconnect.
+        """
         own = self.own
         if (found.cluster, found.principal) != (own.cluster, own.principal):
             raise ConfigError(

@@ -96,10 +96,11 @@ class History:
             )
 
     def on_call_ended(self, call: Call, session: int, floor: Place, now_s: float) -> None:
-        """Record the outcome of a call and check the guarantees that its caller relies on.
+        """Record the outcome of a client's submit call and check the guarantees that its caller relies on.
 
-        A command with a result ran at the reported position, which is after ``floor``. A command reported as not
-        applied never runs. The call ends by its deadline.
+        A command with a result ran at the reported log position. That position is after ``floor``, the highest one that
+        any client had observed when the call started. A command reported as not applied never runs. The call ends by
+        its deadline.
         """
         self._check_deadline(call.deadline_s, now_s)
         self._acknowledge(call, session, range(len(call.payloads)), floor)
@@ -157,7 +158,10 @@ class History:
             self._acknowledge(call, session, late, (0, 0))
 
     def on_acknowledged(self, operation: Acknowledged, floor: Place) -> None:
-        """Record a command's result, checking that it ran after ``floor``, the highest position at its start."""
+        """Record a command's result, and check that it ran after every operation that finished before it started.
+
+        ``floor`` is the highest log position that any client had observed when the command started.
+        """
         if operation.place <= floor:
             raise ViolationFound(
                 Violation(
@@ -169,11 +173,15 @@ class History:
         self.acknowledged.append(operation)
 
     def on_forged(self, payload: bytes) -> None:
-        """Record a forged command that must never run, or a forged submission that no node may admit."""
+        """Record a malicious client's forged command or submission, so that the final check can verify its refusal."""
         self.forged.add(payload)
 
     def on_answered(self, read: Answered, floor: Place | None) -> None:
-        """Record a read's result and check that it reflects ``floor``. ``floor`` is None for a stale read."""
+        """Record a read's result, and check that it reflects every operation that finished before the read started.
+
+        ``floor`` is the highest log position that any client had observed by then. It is None for a stale read, which
+        need not be up to date.
+        """
         if floor is not None:
             if read.applied_through < floor[0]:
                 raise ViolationFound(
@@ -272,7 +280,7 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
 
 
 def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:
-    """Return the expected result of a read at the applier's current slot, in the form that ``_comparable`` returns."""
+    """Compute the result that a read should have had at the current slot of the log replay, without any error text."""
     try:
         return checked(applier.query(request)), False
     except (Exception, SystemExit):

@@ -1,7 +1,7 @@
-"""Checks that votes are counted under the correct membership, using only released slots, proposals and votes.
+"""Checks that votes are counted under the correct membership, by observing committed slots, proposals and votes.
 
-A ballot's era determines the membership that counts its votes. The earlier slots determine the membership in force at a
-slot. A slot is chosen only if these two are the same.
+Each ballot belongs to one membership version (its era), whose voters form its quorums. The earlier slots determine the
+membership in force at a slot. A slot is chosen only if these two memberships are the same.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ class MembershipChecker:
         return count
 
     def of(self, ballot: Ballot) -> Membership:
-        """Return the membership of the ballot's era, checking that a released change created that era (M3)."""
+        """Return the membership whose voters count for ``ballot``. Report a violation if it is uncommitted (M3)."""
         if ballot.era >= len(self.released):
             raise violation("eras are linked", f"{ballot} is in use, but its membership version is not committed (M3)")
         return self.released[ballot.era]
 
     def on_released(self, record: AcceptedSlot) -> None:
-        """Record a membership change, if ``record`` contains one. Called once for each slot, in log order."""
+        """Record any membership change in the committed slot ``record``. Called once for each slot, in log order."""
         membership = decode_membership(record.value)
         if membership is not None and _follows(membership, self.newest):
             self.released.append(membership)
@@ -109,11 +109,14 @@ class MembershipChecker:
             )
 
     def is_chosen(self, slot: Slot) -> bool:
-        """Return whether a quorum of the current membership holds ``slot``. All earlier slots must be released."""
+        """Return whether a quorum of the current membership has accepted ``slot``.
+
+        All earlier slots must already have been reported as committed, because they determine that membership.
+        """
         decided = self._decided.get(slot)
         return decided is not None and decided.ballot.era == self.newest.era
 
 
 def _follows(membership: Membership, current: Membership) -> bool:
-    """Return whether ``membership`` is the next version. This deliberately does not reuse the core's own check."""
+    """Return whether ``membership`` is the version right after ``current``, independently of the code under test."""
     return membership.version == current.version + 1

@@ -1,4 +1,4 @@
-"""Checks the Paxos invariants from outside the nodes, using only messages, durable writes, released slots and replies.
+"""Checks the Paxos invariants from outside the nodes, using only messages, durable writes, committed slots and replies.
 
 Each ``on_*`` method receives one observation. A violation raises ``ViolationFound``, which ends the simulation. Checks
 that need the whole log run at the end, in ``checkers.linearizability``.
@@ -36,15 +36,21 @@ class ReadChecker:
         self._confirm_before_read: dict[tuple[NodeId, int], Confirm | None] = {}
 
     def on_asked(self, node: NodeId, message: Confirm) -> None:
-        """Record that ``node`` sent a Confirm message. A retransmission equals the original."""
+        """Record that ``node`` sent a Confirm message, which asks the voters whether it is still the leader.
+
+        A retransmission equals the original, so it does not count as a new round.
+        """
         self._last_confirm[node] = message
 
     def on_read(self, node: NodeId, read_id: int) -> None:
-        """Record the last Confirm message that ``node`` had sent when a read arrived."""
+        """Record the last leadership check (Confirm) sent before a read arrived. The read needs a later one."""
         self._confirm_before_read[node, read_id] = self._last_confirm.get(node)
 
     def on_ready(self, node: NodeId, ready: ReadReady, membership: Membership) -> None:
-        """Check that a new Confirm was sent since each ready read arrived. A sole voter needs no confirmation."""
+        """Check that the leader began a leadership check (Confirm) after the arrival of each read that it now answers.
+
+        A sole voter needs no confirmation.
+        """
         asked = self._last_confirm.get(node)
         before = [self._confirm_before_read.pop((node, read_id)) for read_id in ready.read_ids]
         if len(membership.voters) > 1 and asked in before:
@@ -58,7 +64,7 @@ MESSAGES_PER_S, MESSAGES_BURST = 2_000, 1_500
 
 
 class ProtocolChecker:
-    """Checks that the messages, durable writes and released slots of all nodes are consistent with each other."""
+    """Checks that the messages, durable writes and committed slots of all nodes are consistent with each other."""
 
     def __init__(self, membership: Membership) -> None:
         self.members = MembershipChecker(membership)
@@ -94,7 +100,7 @@ class ProtocolChecker:
 
     @property
     def chosen(self) -> dict[Slot, bytes]:
-        """Every value released anywhere, by slot."""
+        """Every value that any node has treated as chosen, by slot."""
         return self._chosen
 
     @property
@@ -174,7 +180,7 @@ class ProtocolChecker:
             )
 
     def _check_chosen(self, record: AcceptedSlot, checker: str, what: str, rule: str) -> None:
-        """Check that some node has released this slot with the same value."""
+        """Check that a slot that a node claims is chosen was already committed on some node with the same value."""
         if record.slot not in self._chosen:
             raise violation(checker, f"{what}, which no node has released as chosen ({rule})")
         if self._chosen[record.slot] != record.value:
@@ -183,18 +189,21 @@ class ProtocolChecker:
     # --- received messages and durable writes ---
 
     def on_accept_arrived(self, target: NodeId, _sender: NodeId, message: Accept) -> None:
-        """An Accept reached a node: only then does a record at this ballot count as its vote."""
+        """Record that an Accept reached a node, so that the value it then stores at this ballot counts as its vote."""
         self._accepts_received.add((target, message.slot, message.ballot))
 
     def on_learn_arrived(self, target: NodeId, _sender: NodeId, message: Learn) -> None:
-        """Record that a Learn reached ``target``. Its records of these slots may now be catch-up copies, not votes."""
+        """Record that a catch-up message (Learn) reached ``target``, so that storing its slots is not a vote."""
         for record in message.slots:
             self._learns_received.add((target, record.slot, record.ballot))
 
     def on_durable(
         self, node: NodeId, promise_before: Ballot, write: LogWrite, chosen_before: Slot = BEFORE_LOG
     ) -> None:
-        """Check a write that became durable. The ``*_before`` arguments describe the disk before the write."""
+        """Check that a newly durable write neither changes a chosen slot nor breaks a promise, and count its votes.
+
+        The ``*_before`` arguments describe the disk before the write.
+        """
         known_through = max(chosen_before, write.chosen_through or BEFORE_LOG)
         for record in {record.slot: record for record in write.slots}.values():
             if record.slot <= known_through:
@@ -223,7 +232,7 @@ class ProtocolChecker:
             self.members.on_voted(record, holders)
 
     def on_recovered(self, node: NodeId, before: SimLogStore, found: SimLogStore) -> None:
-        """Check that a restarted node recovered all durable data or abstains, and that its chosen slots are correct."""
+        """Check that a restarted node recovered all durable data or stops voting, and has correct chosen slots."""
         for number in range(max(before.chosen_through, found.compacted_through) + 1, found.chosen_through + 1):
             if found.is_intact(Slot(number)):
                 what = f"{node_name(node)} begins with slot {number} known chosen"
@@ -251,7 +260,7 @@ class ProtocolChecker:
             )
 
     def on_positions(self, node: NodeId, run_number: int, positions: tuple[Slot, ...]) -> None:
-        """Check that none of a node's log positions has decreased since the previous turn of the same process."""
+        """Check that no log position of a node has decreased since its process's previous driver iteration."""
         before = self._positions.get((node, run_number), positions)
         if positions != before and any(now < then for now, then in zip(positions, before, strict=True)):
             raise violation(
@@ -310,7 +319,7 @@ class ProtocolChecker:
         self._released[node] = record.slot
 
     def on_stamped(self, record: AcceptedSlot, true_ms: float) -> None:
-        """Check that the log time of a slot released at ``true_ms`` neither decreases nor is in the future (P11).
+        """Check that the timestamp of a slot committed at ``true_ms`` neither decreases nor is in the future (P11).
 
         A new leader must adopt values from earlier ballots (P4), and each of those ballots knew only its own values for
         the lower slots. A timestamp may therefore be lower than that of an earlier slot in two cases: the earlier slot
@@ -395,7 +404,10 @@ class PhaseOneChecker:
             self._arrived[message.ballot].add(sender)
 
     def on_accept_sent(self, message: Accept) -> None:
-        """Check a proposal against the candidate quorums. Slots above those found in phase 1 may have any value."""
+        """Check that some quorum of the promises that the leader received allows it to propose this value.
+
+        Slots above those found in phase 1 may have any value.
+        """
         ballot, slot = message.ballot, message.slot
         if slot > self._adopted_through.get(ballot, slot):
             return

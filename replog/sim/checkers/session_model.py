@@ -34,7 +34,7 @@ NEWCOMERS = 6
 
 
 class Ran(NamedTuple):
-    """A command as the state machine received it, and its result."""
+    """A record of one executed command: the input that the state machine received, and its result."""
 
     command: Command
     reply: bytes

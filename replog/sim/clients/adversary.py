@@ -101,7 +101,10 @@ class Adversary:
     # --- FarEnd ---
 
     def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
-        """Check that the node sends only refusals and public information, and nothing from another client's session."""
+        """Receive a frame from the node, and check that it reveals nothing from another client's session.
+
+        The node may send the adversary only refusals and public information.
+        """
         for message in messages:
             if not isinstance(message, SessionGone | SubmissionRefused | NotLeader | Pong | MembersChanged):
                 raise ViolationFound(Violation("strangers", f"an unauthorized client received {message!r}"))

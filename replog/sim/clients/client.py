@@ -1,7 +1,7 @@
 """Simulated applications that use the production client protocol.
 
-They submit single commands and groups, make linearizable and stale reads, cancel calls and restart. Every result is
-recorded in the ``History``.
+They submit commands singly or several at a time, make linearizable and stale reads, cancel calls and restart. Every
+result is recorded in the ``History``.
 """
 
 from __future__ import annotations

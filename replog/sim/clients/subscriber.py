@@ -58,7 +58,10 @@ class Follower:
         self._move()
 
     def has_seen(self, last: Slot, members: frozenset[NodeId]) -> bool:
-        """Return whether the reader has passed ``last``, or needs a slot that only an unreachable member may have."""
+        """Return whether the log reader is finished: it has read past slot ``last``, or cannot be expected to.
+
+        The second case applies if only an unreachable member may have the next slot.
+        """
         if self.next_slot > last:
             return True
         reached = [host.disk for node, host in self._hosts.items() if node in members]

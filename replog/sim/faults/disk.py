@@ -118,7 +118,11 @@ class DiskFaults:
         return set(self._hosts) - self.lost
 
     def is_recoverable(self, nodes: set[NodeId]) -> bool:
-        """Return whether ``nodes`` form a quorum that has every corrupt slot intact or durably applied on some node."""
+        """Return whether the cluster could repair all corrupt slots using only ``nodes``.
+
+        They must form a quorum, and for each corrupt slot one of them must have an intact copy or have applied it
+        durably.
+        """
         hosts = [self._hosts[node] for node in nodes]
         return self._targets.is_quorum(nodes) and all(
             any(other.disk.is_intact(slot) or other.durable_through >= slot for other in hosts)

@@ -1,4 +1,4 @@
-"""The loss of a majority of volumes, which a start script then formats again under the old node ids (P9)."""
+"""Simulates a majority of nodes losing their disks, which a start script then reformats under the old node ids (P9)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ that cannot be detected."""
 
 
 class VolumeFaults:
-    """Reformats a majority of the founders once per run, and later attaches their original volumes again."""
+    """Reformats the disks of a majority of the initial voters once per run, and later restores the originals."""
 
     def __init__(self, targets: FaultTargets, disks: DiskFaults) -> None:
         self._targets = targets
@@ -31,7 +31,10 @@ class VolumeFaults:
         """The original volumes of the nodes that are running reformatted."""
 
     def reformat_majority(self) -> bool:
-        """Inject the fault if a founder with data is reachable, and return whether it was injected."""
+        """Wipe and reformat the disks of a majority of the initial voters, and return whether that was done.
+
+        It requires another initial voter that keeps its data and can reach them.
+        """
         targets = self._targets
         founding = next(iter(targets.hosts.values())).disk.identity.membership
         founders = [targets.hosts[node] for node in founding.voters if node not in self._disks.lost]

@@ -44,7 +44,10 @@ class MemberFaults:
         self.start()
 
     def _change_members(self) -> bool:
-        """Ask a node that believes it is the leader for the next change towards the target. The node may refuse."""
+        """Ask a node that believes it is the leader for the next membership change towards a random voter set.
+
+        The node may refuse.
+        """
         leading = self._targets.leading()
         if not leading:
             return False
@@ -74,7 +77,7 @@ class MemberFaults:
         return True
 
     def _rejoin(self) -> bool:
-        """Rejoin a node with an untrusted log under a new id, keeping its state and starting with an empty log.
+        """Re-add a node whose log is corrupt under a new id, keeping its state and starting with an empty log.
 
         A single membership change removes the old id and adds the new one.
         """

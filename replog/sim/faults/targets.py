@@ -36,7 +36,7 @@ class FaultTargets:
 
     @property
     def membership(self) -> Membership:
-        """The newest membership that any node has released as chosen."""
+        """The newest membership that any node has treated as committed."""
         return self._checker.members.newest
 
     def is_quorum(self, nodes: set[NodeId]) -> bool:
@@ -47,9 +47,9 @@ class FaultTargets:
         )
 
     def _stranded(self, membership: Membership, nodes: set[NodeId]) -> set[NodeId]:
-        """Return the witnesses that need slots which all full replicas in ``nodes`` have compacted.
+        """Return the witnesses (log-only members) that need slots which all full replicas in ``nodes`` compacted.
 
-        Such a witness counts as unavailable until all full replicas are available (W1).
+        Such a witness cannot catch up, so it counts as unavailable until all full replicas are available (W1).
         """
         if nodes.issuperset(membership.states):
             return set()

@@ -1,1 +1,1 @@
-"""One simulated node process and its ports."""
+"""One simulated node process and its simulated disk, peer and client I/O."""

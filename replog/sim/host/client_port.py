@@ -84,7 +84,10 @@ class SimLink:
         return True
 
     def _is_due(self, pong: Pong) -> bool:
-        """Return whether ``pong`` answers an appended ping. Raise ``ViolationFound`` if it is out of order."""
+        """Return whether ``pong`` answers one of the extra pings that the simulator adds to client frames.
+
+        Raise ``ViolationFound`` if the node answered them out of order.
+        """
         if pong.nonce <= _PINGS_ABOVE:
             return False
         self._pongs += 1
@@ -186,7 +189,7 @@ class SimLink:
 
 
 class SimClients:
-    """The ``ClientPort`` of one simulated process, which holds its open client connections."""
+    """The open client connections of one simulated process. Implements the driver's ``ClientPort`` interface."""
 
     def __init__(self, host: HostContext) -> None:
         self._host = host

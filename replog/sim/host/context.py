@@ -1,4 +1,4 @@
-"""The interface through which simulated ports and instrumentation use the process that they run in.
+"""The interface through which simulated I/O and instrumentation use the simulated process that they run in.
 
 ``Host`` implements it. Starting, stopping, pausing and scheduling the driver are left out: only ``Host`` and the fault
 injector control those.
@@ -53,7 +53,7 @@ class HostContext(Protocol):
         """The disk faults currently in effect."""
 
     def put(self, event: Event) -> None:
-        """Queue an event for the driver and schedule a turn."""
+        """Queue an event for the node's driver and schedule a driver iteration to handle it."""
 
     def later(self, delay_s: float, act: Callable[..., None], *arguments: Any) -> None:
         """Call ``act`` after ``delay_s`` seconds, unless the process has stopped or restarted by then."""

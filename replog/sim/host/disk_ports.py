@@ -1,4 +1,4 @@
-"""The driver's log and state store ports, implemented on simulated disks with fault injection.
+"""The driver's I/O interfaces (ports) to the log and the state store, on simulated disks with fault injection.
 
 Like the production ports, they report completion later, through events. A crash can interrupt them between any two
 steps.
@@ -52,13 +52,14 @@ CHECKPOINT_WRITES = 3
 
 
 class Killed(Exception):
-    """Raised to abort the current driver turn when the process crashes in the middle of it."""
+    """Raised to abort the current driver iteration when the simulated process crashes in the middle of it."""
 
 
 class SimLogPort:
-    """A ``LogPort`` whose disk can stall, fail, fill up or lose power at any step.
+    """The driver's interface to the log, on a disk that can stall, fail, fill up or lose power at any step.
 
-    The production ``GroupCommit`` decides which work comes next. This class decides only when that work completes.
+    The production ``GroupCommit`` decides which work comes next. This ``LogPort`` decides only when that work
+    completes.
     """
 
     def __init__(self, host: HostContext, log: JournaledLogStore, random: Random) -> None:
@@ -271,7 +272,10 @@ class SimLogPort:
 
 
 class SimStatePort:
-    """A ``StatePort`` whose jobs take time and can hang, find the disk full or be interrupted by a crash."""
+    """Runs the driver's state store jobs, such as flushes, in simulated time. Implements ``StatePort``.
+
+    A job can hang, find the disk full or be interrupted by a crash.
+    """
 
     def __init__(self, host: HostContext) -> None:
         self._host = host
@@ -307,7 +311,10 @@ class SimStatePort:
         host.put(done)
 
     def _crash_point(self) -> str:
-        """Return the crash point for a job: ``before`` or ``after``, optionally with a job type, or "" for no crash."""
+        """Decide whether the process crashes ``before`` or ``after`` a state store job. Return "" for no crash.
+
+        The result may also name the type of job to which it applies.
+        """
         faults = self._host.faults
         if faults.job_crash_rate and self._random.random() < faults.job_crash_rate:
             return self._random.choice(("before", "after"))

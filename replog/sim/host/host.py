@@ -1,8 +1,8 @@
-"""One simulated node process: the production driver running on simulated ports.
+"""One simulated node process: the production driver running on simulated disks and connections.
 
 Only the durable part of the log and the last flush of the state store survive a crash. Everything else is recreated at
-the next start. As in production, the driver gets a turn when an event arrives, while it has work left, and when its
-deadline passes. The process can be slowed down, paused or killed.
+the next start. As in production, the driver runs an iteration when an event arrives, while it has work left, and when
+its deadline passes. The process can be slowed down, paused or killed.
 """
 
 from __future__ import annotations
@@ -195,14 +195,14 @@ class Host:
         return self.disk.identity.incarnation != self.first_incarnation
 
     def incarnation_of(self, peer: NodeId) -> bytes:
-        """Return the incarnation under which this node admits ``peer``."""
+        """Return the data directory id (incarnation) that this node expects of ``peer``. It refuses any other."""
         other = self.peers[peer]
         if self.disk.identity.incarnation == other.disk.identity.incarnation == REFORMATTED_INCARNATION:
             return REFORMATTED_INCARNATION
         return other.first_incarnation
 
     def knows(self, peer: NodeId, incarnation: bytes) -> bool:
-        """Return whether this node and this incarnation of ``peer`` admit each other."""
+        """Return whether this node and ``peer`` accept each other's data directory ids (incarnations)."""
         is_admitted = self.peers[peer].incarnation_of(self.node) == self.disk.identity.incarnation
         return is_admitted and self.incarnation_of(peer) == incarnation
 
@@ -320,7 +320,7 @@ class Host:
     # --- turns ---
 
     def put(self, event: Event) -> None:
-        """Queue an event for the driver. A paused or slow process handles several events in one turn."""
+        """Queue an event for the driver. A paused or slow process handles several events in one driver iteration."""
         if self.is_up:
             self._entry_points.put(event)
             self.wake()
@@ -384,7 +384,7 @@ class Host:
     # --- links ---
 
     def receive(self, run_number: int, sender: NodeId, incarnation: bytes, message: Message) -> None:
-        """Deliver a peer's message, unless the sender's incarnation differs from the one first seen (P9)."""
+        """Deliver a peer's message, unless the sender was reformatted and so has another data directory id (P9)."""
         if not self.is_up or run_number != self.run_number or self.network.is_cut(sender, self.node):
             return
         if not self.knows(sender, incarnation):

@@ -64,7 +64,7 @@ class WatchedReplica(Replica):
         self._host.spent_s += self._host.options.hear_s
 
     def take_effects(self) -> Effects:
-        """Return the effects, reporting chosen slots to the checker before it sees the messages that announce them."""
+        """Return the consensus core's outputs, reporting chosen slots to the checker before any message about them."""
         effects = Replica.take_effects(self)
         host = self._host
         for record in effects.release:
@@ -111,7 +111,7 @@ class WatchedApplier(Applier):
         return outcomes
 
     def _cut(self, is_over: Callable[[], bool]) -> Callable[[], bool]:
-        """Wrap ``is_over`` so that turns sometimes end in the middle of a slot, independently on each replica."""
+        """Wrap the time limit check ``is_over`` so that each replica sometimes pauses applying in mid-slot."""
         host = self._host
         if not host.options.cut_rate:
             return is_over
@@ -126,7 +126,10 @@ class WatchedApplier(Applier):
 
     @property
     def unflushed_keys(self) -> int:
-        """The number of unflushed keys. It is huge while flushes hang, so that the node stops applying."""
+        """The number of state keys changed since the last flush.
+
+        While a flush hangs, a huge number is reported instead, so that backpressure stops the node from applying.
+        """
         return 2**30 if self._host.faults.is_state_hanging else super().unflushed_keys
 
 
@@ -155,7 +158,7 @@ def sizes_of(driver: Driver) -> list[Size]:
 
 
 class TurnWatch:
-    """Checks log positions, membership, flush delay and busy loops after each driver turn of one process."""
+    """Checks log positions, membership, flush delay and busy loops after each driver iteration of one process."""
 
     def __init__(self, host: HostContext) -> None:
         self._host = host
@@ -167,7 +170,7 @@ class TurnWatch:
         self._unflushed_s = 0.0
 
     def on_turn(self, driver: Driver, now_s: float) -> None:
-        """Check the driver's state after a turn. Raise ``ViolationFound`` if a check fails."""
+        """Check the driver's state after one iteration of its loop. Raise ``ViolationFound`` if a check fails."""
         host, standing = self._host, driver.replica.local_state
         positions = (standing.chosen_through, standing.compacted_through, driver.applier.applied_through)
         if positions != self._positions:
@@ -186,9 +189,9 @@ class TurnWatch:
             self._spins = 0
 
     def _check_flushes(self, driver: Driver, now_s: float) -> None:
-        """Check that a busy node still flushes regularly, which bounds the work to replay after a crash.
+        """Check that a busy node still flushes its state regularly, which bounds the work to replay after a crash.
 
-        A gap between two turns counts as at most one flush interval.
+        A gap between two driver iterations counts as at most one flush interval.
         """
         host, jobs, interval_s = self._host, driver.jobs, driver.options.flush_interval_s
         passed_s, self._turn_at_s = now_s - self._turn_at_s, now_s
@@ -204,7 +207,10 @@ class TurnWatch:
             )
 
     def _on_spin(self, driver: Driver) -> None:
-        """Count a turn that left its deadline in the past. In production, a series of these would use a whole core."""
+        """Detect a busy loop: count consecutive idle driver iterations whose next wake-up time is already in the past.
+
+        In production, such a loop would use a whole core.
+        """
         self._spins += 1
         if self._spins > SPINS_MAX:
             message_text = f"{node_name(self._host.node)} is in a busy loop with nothing to do"

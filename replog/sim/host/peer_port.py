@@ -1,4 +1,4 @@
-"""The driver's peer port, implemented on the simulated network.
+"""The driver's connections to other nodes, implemented on the simulated network.
 
 A connection stays open until one end closes it. The other end is notified unless a partition drops the notification. In
 that case it finds out when one of its messages next gets through, as with a TCP reset, or through its own timeout.
@@ -63,7 +63,7 @@ class PeerHost(HostContext, Protocol):
 
 
 class SimPeers:
-    """The ``PeerPort`` of one simulated process, from its start until it stops."""
+    """One simulated process's connections to other nodes, from its start until it stops. Implements ``PeerPort``."""
 
     def __init__(self, host: PeerHost) -> None:
         self._host = host
@@ -218,12 +218,15 @@ class SimPeers:
             one.on_link_opened(other.node)
 
     def remembered_by(self, peer: NodeId) -> Watermark:
-        """Return the watermark that ``peer`` reports for this node in its handshake."""
+        """Return the highest slot and promise that ``peer`` has seen from this node, to detect a disk rollback."""
         host = self._host
         return host.peers[peer].driver.replica.peers.remembered(host.node, host.first_incarnation)
 
     def request_watermark(self, peer: NodeId) -> None:
-        """Request this node's watermark from ``peer`` for the rollback check, retrying while it is unreachable."""
+        """Ask ``peer`` for the highest slot and promise it has seen from this node, to detect a disk rollback.
+
+        The request is retried while the peer is unreachable.
+        """
         host, far = self._host, self._host.peers[peer]
         if far.is_up and not far.is_paused and host.network.can_connect(host.node, peer):
             host.put(Remembered(peer, self.remembered_by(peer), host.scheduler.now_s - far.started_at_s))
@@ -231,7 +234,10 @@ class SimPeers:
             host.later(WATERMARK_RETRY_S, self.request_watermark, peer)
 
     def ask_identity(self) -> None:
-        """Send a request for each open inquiry that has none in flight, as ``node.runtime.identity_requests`` does."""
+        """Ask peers which data directory id they know this node by, so that it can detect that it was reformatted (P9).
+
+        Only the peers that the driver wants to ask get a request, and each has at most one in flight.
+        """
         host = self._host
         for peer in host.driver.identity_check.inquiries:
             if peer not in self._identity_requests:

@@ -55,6 +55,7 @@ def read_page(descriptor: int, path: Path, kind: str, version: int, facts: type[
         raise Damaged(f"{path} is corrupt in its first page (the header).")
     if title != begin + str(version).encode():
         raise Refused(
-            f"{path} is a {title.decode()[7:]}, and this release reads {kind} {version}: use the release that wrote it."
+            f"{path} has an unsupported format, {title.decode()[7:]}: this release reads only {kind} {version}. "
+            "Use the release that wrote it."
         )
     return msgspec.json.decode(text, type=facts), expected

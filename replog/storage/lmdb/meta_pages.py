@@ -89,12 +89,12 @@ def read_roots(read: Read, size: int) -> tuple[Root, Root]:
     first = _read_root(read, size, 0, 0)
     second = _read_root(read, size, 1, first.page_size)
     if second.page_size != first.page_size:
-        raise Damaged(f"its root pages name different page sizes, {first.page_size} and {second.page_size}")
+        raise Damaged(f"the LMDB root pages disagree on the page size: {first.page_size} and {second.page_size} bytes")
     newest, older = (first, second) if first.transaction > second.transaction else (second, first)
     if newest.transaction - older.transaction != 1 or newest.transaction % 2 != newest.page:
         raise Damaged(
-            f"its root pages hold transactions {first.transaction} and {second.transaction}, "
-            "which no sequence of writes leaves behind"
+            f"the LMDB root pages hold transactions {first.transaction} and {second.transaction}, "
+            "which no sequence of writes leaves behind (they must be consecutive, with the even one on page 0)"
         )
     return newest, older
 
@@ -107,13 +107,13 @@ def newest_transaction(read: Read, size: int) -> int:
 def _read_root(read: Read, size: int, page: int, offset: int) -> Root:
     data = read(offset, _ROOT_BYTES)
     if len(data) < _ROOT_BYTES:
-        raise Damaged(f"it is truncated: {size} bytes, too few for root page {page}")
+        raise Damaged(f"the LMDB file is truncated: {size} bytes, too few for root page {page}")
     number, _pad, flags, _lower, _upper = PAGE_HEADER.unpack_from(data)
     magic, version, _address, map_size = _HEAD.unpack_from(data, _HEAD_AT)
     if (number, flags, magic) != (page, _META_PAGE, _MAGIC):
-        raise Damaged(f"root page {page} is overwritten or zeroed")
+        raise Damaged(f"LMDB root page {page} is overwritten or zeroed")
     if version != _DATA_VERSION:
-        raise Damaged(f"root page {page} is of LMDB data version {version}, not {_DATA_VERSION}")
+        raise Damaged(f"root page {page} has LMDB data version {version} instead of {_DATA_VERSION}")
     free = Tree(*TREE.unpack_from(data, _FREE_AT))
     main = Tree(*TREE.unpack_from(data, _MAIN_AT))
     last_page, transaction = _END.unpack_from(data, _END_AT)
@@ -125,8 +125,11 @@ def _read_root(read: Read, size: int, page: int, offset: int) -> Root:
 def _check_root(root: Root, map_size: int) -> None:
     page_size = root.page_size
     if page_size & (page_size - 1) or not 512 <= page_size <= 65536:
-        raise Damaged(f"root page {root.page} names a page size of {page_size} bytes")
+        raise Damaged(f"LMDB root page {root.page} has an invalid page size of {page_size} bytes")
     if root.free.flags != INTEGER_KEY or root.main.flags != 0:
-        raise Damaged(f"root page {root.page} has unexpected tree flags")
+        raise Damaged(f"LMDB root page {root.page} has unexpected tree flags")
     if (root.last_page + 1) * page_size > map_size:
-        raise Damaged(f"root page {root.page} names a map of {map_size} bytes and a last page {root.last_page}")
+        raise Damaged(
+            f"LMDB root page {root.page} is inconsistent: its last page, {root.last_page}, lies beyond "
+            f"its map size of {map_size} bytes"
+        )

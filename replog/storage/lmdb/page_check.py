@@ -208,14 +208,14 @@ class _Check:
             return
         self._walk_all(self._newest)
         if self._used.find(0, self._size // self.page_size) >= 0:
-            raise Damaged(f"it is truncated: {self._size} bytes, and its last page ends at {end}")
+            raise Damaged(f"the LMDB file is truncated: it has {self._size} bytes, but its last page ends at {end}")
 
     def records_from(self, name: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Implement the module-level function ``records_from``."""
         self._used = bytearray(self._newest.last_page + 1)
         tree = self._named_trees(self._newest).get(name)
         if tree is None:
-            raise Damaged(f"the main tree does not name the tree of {name.decode()}")
+            raise Damaged(f"LMDB's main tree has no entry for the sub-database {name.decode()}")
         self._has_spare_overflow_pages = False  # the main tree was checked in full
         is_tree_checked = False
         for key, flags, data in self._records(tree, name.decode(), start):
@@ -263,7 +263,9 @@ class _Check:
             if key == self._layout.position_key and not flags:
                 transaction = self._layout.transaction_of(data)
         if transaction is None:
-            raise Damaged(f"the tree under root page {root.page} has no position record")
+            raise Damaged(
+                f"the tree under LMDB root page {root.page} has no position record, which every commit writes"
+            )
         return transaction
 
     # --- trees ---
@@ -281,12 +283,12 @@ class _Check:
             if flags == _SUB_TREE and key in self._layout.trees and len(data) == TREE.size:
                 trees[key] = Tree(*TREE.unpack(data))
             elif flags & ~_BIG_DATA:
-                raise Damaged(f"the main tree has an unexpected record {key!r}")
+                raise Damaged(f"LMDB's main tree has an unexpected record {key!r}")
         return trees
 
     def _walk_named(self, name: str, tree: Tree | None) -> None:
         if tree is None or tree.flags != 0:
-            raise Damaged(f"the main tree does not name the tree of {name}")
+            raise Damaged(f"LMDB's main tree has no valid entry for the sub-database {name}")
         if self._has_pages(tree, name):
             walk = _KeyWalk(self, tree, name, self._layout.key_bytes)
             walk.run()
@@ -297,7 +299,9 @@ class _Check:
         free_pages = 0
         for key, flags, data in self._records(root.free, "free"):
             if flags & ~_BIG_DATA or len(key) != 8 or _PAGE_NUMBER.unpack(key)[0] > root.transaction:
-                raise Damaged("the list of free pages has a record that no transaction wrote")
+                raise Damaged(
+                    "LMDB's list of free pages has a record with invalid flags or an invalid transaction number"
+                )
             content = self._big_data(data, 0) if flags else data
             free_pages += self._free_numbers(content)
         return free_pages
@@ -305,7 +309,7 @@ class _Check:
     def _free_numbers(self, content: bytes) -> int:
         count: int = _PAGE_NUMBER.unpack_from(content)[0] if len(content) >= 8 else _NO_PAGE
         if (count + 1) * 8 > len(content):
-            raise Damaged(f"the list of free pages names {count} pages in {len(content)} bytes")
+            raise Damaged(f"a record in LMDB's list of free pages is too short: {len(content)} bytes for {count} pages")
         for number in struct.unpack_from(f"<{count}Q", content, 8):
             self._mark_used(number, 1, "a free page")
         return count
@@ -329,7 +333,7 @@ class _Check:
     def _has_pages(tree: Tree, name: str) -> bool:
         if tree.root == _NO_PAGE:
             if (tree.depth, tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries) != (0, 0, 0, 0, 0):
-                raise Damaged(f"the {name} tree has no root but non-zero counts")
+                raise Damaged(f"LMDB's {name} tree is inconsistent: it has no root, but non-zero counts")
             return False
         if not 1 <= tree.depth <= 32:
             raise Damaged(f"the {name} tree has an invalid depth of {tree.depth}")
@@ -346,7 +350,7 @@ class _Check:
         self._mark_used(run.start, len(run), f"the {name} tree")
         data = self._read(run.start * self.page_size, len(run) * self.page_size)
         if len(data) < len(run) * self.page_size:
-            raise Damaged(f"it is truncated: page {run.start + len(data) // self.page_size} is incomplete")
+            raise Damaged(f"the LMDB file is truncated: page {run.start + len(data) // self.page_size} is incomplete")
         return data
 
     def big_pages(self, data: bytes, name: str) -> int:
@@ -376,13 +380,16 @@ class _Check:
     def _mark_used(self, first: int, count: int, user: str) -> None:
         """Mark pages as used. Raises ``Damaged`` if one is already in use or lies outside the file."""
         if first < 2 or first + count > len(self._used):
-            raise Damaged(f"page {first} of {user} is outside the {len(self._used)} pages the log has")
+            raise Damaged(
+                f"page {first} of {user} is outside the valid range: the LMDB file has {len(self._used)} pages"
+            )
         if user != "a free page" and (first + count) * self.page_size > self._size:
             raise Damaged(
-                f"it is truncated: {self._size} bytes, and page {first} ends at {(first + count) * self.page_size}"
+                f"the LMDB file is truncated: it has {self._size} bytes, "
+                f"but page {first} ends at {(first + count) * self.page_size}"
             )
         if (twice := self._used.find(1, first, first + count)) >= 0:
-            raise Damaged(f"page {twice} of {user} is used twice")
+            raise Damaged(f"LMDB page {twice} of {user} is used twice")
         self._used[first : first + count] = b"\1" * count
 
 
@@ -436,7 +443,8 @@ class _Walk:
         expected = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
         if counted != expected:
             raise Damaged(
-                f"the {self._name} tree has {counted} branches, leaves, overflow pages and records, not {expected}"
+                f"LMDB's {self._name} tree has {counted} branches, leaves, overflow pages and records, "
+                f"but its descriptor says {expected}"
             )
 
     def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
@@ -446,7 +454,10 @@ class _Walk:
         if found != number:
             raise Damaged(f"page {number} of the {self._name} tree has the wrong page number in its header")
         if flags != kind or not 16 <= lower <= upper <= size or lower % 2:
-            raise Damaged(f"page {number} of the {self._name} tree is not a {'leaf' if kind == _LEAF else 'branch'}")
+            raise Damaged(
+                f"page {number} of the {self._name} tree is not a {'leaf' if kind == _LEAF else 'branch'} "
+                "page with a valid header"
+            )
         offsets = _numbers((lower - 16) // 2)(page, 16)
         unpack_node, node_bytes, is_leaf = _NODE.unpack_from, _NODE.size, kind == _LEAF
         nodes: dict[int, tuple[bytes, int, bytes]] = {}

@@ -160,7 +160,7 @@ def _identity_in(data_path: Path, stored: bytes | None, expected: Identity | Non
         raise StorageError(f"{data_path}: {error}.") from error
     if expected is not None and identity != expected:
         raise StorageError(
-            f"{data_path} belongs to {_owner(identity)}, its directory to {_owner(expected)}: one of them "
+            f"{data_path} belongs to {_owner(identity)}, but its directory to {_owner(expected)}: one of them "
             "was copied or restored from elsewhere. Put back the matching files; never start the mixture."
         )
     return identity, ""

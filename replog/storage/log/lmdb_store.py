@@ -212,7 +212,7 @@ class LmdbLogStore:
             found = read_slots(transaction.cursor(self._slots), from_slot, last, bytes_max)
             position = decode_position(transaction.get(POSITION_KEY))
         if not found and position.compacted_through < from_slot <= min(through, position.chosen_through):
-            raise Damaged(f"slot {from_slot}: its record is missing though the slot is known chosen; {REPAIR}")
+            raise Damaged(f"slot {from_slot}: its record is missing from the log although the slot is chosen; {REPAIR}")
         return found
 
     def scrub(self, from_slot: Slot, *, slots_max: int) -> tuple[Slot, list[Slot]]:

@@ -114,7 +114,7 @@ def check_slot(slot: Slot, data: bytes | memoryview) -> tuple[Ballot, int]:
         Damaged: The record fails its checksum or belongs to another slot.
     """
     if len(data) < SLOT_HEADER_BYTES:
-        raise Damaged(f"slot {slot}: its record has {len(data)} bytes, fewer than a header; {REPAIR}")
+        raise Damaged(f"slot {slot}: its record has {len(data)} bytes, too few for a record header; {REPAIR}")
     header = bytes(data[: _BALLOT.size])
     crc: int = crc32c(data[SLOT_HEADER_BYTES:])
     if _CRC.unpack_from(data, _BALLOT.size)[0] != crc32c(_SLOT.pack(slot) + _SLOT_KIND + header, crc):
@@ -228,7 +228,7 @@ def decode_position(data: bytes | memoryview | None) -> Position:
     if len(content) == _POSITION.size:
         return Position(*_POSITION.unpack(content))
     if len(content) != size:
-        raise Damaged(f"the position record has {len(content)} bytes instead of {size}")
+        raise Damaged(f"the log's position record is corrupt: it has {len(content)} bytes instead of {size}")
     mark = JournalMark(*_JOURNAL_MARK.unpack_from(content, _POSITION.size))
     return msgspec.structs.replace(Position(*_POSITION.unpack_from(content)), journal=mark)
 
@@ -243,7 +243,7 @@ def decode_promise(data: bytes | memoryview | None) -> Promised:
     """Verify and decode the promise record. Raises ``Damaged``."""
     content = unseal(PROMISE_KEY, data)
     if len(content) < _PROMISE.size:
-        raise Damaged(f"the promise record has {len(content)} bytes, fewer than a ballot")
+        raise Damaged(f"the promise record is truncated: {len(content)} bytes are too few to hold a ballot")
     round_, node = _PROMISE.unpack_from(content)
     return Promised(Ballot(round_, NodeId(node)), content[_PROMISE.size :].decode())
 
@@ -280,8 +280,8 @@ def decode_identity(data: bytes | memoryview | None) -> Identity:
     stored = _decode(IDENTITY_KEY, data, _StoredIdentity)
     if stored.format_version not in (FIRST_RELEASE_FORMAT, PREVIOUS_FORMAT, FORMAT_VERSION):
         raise StorageError(
-            f"it has format version {stored.format_version} and this program reads versions {FIRST_RELEASE_FORMAT} "
-            f"to {FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
+            f"the data directory has format version {stored.format_version} and this program reads versions "
+            f"{FIRST_RELEASE_FORMAT} to {FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
         )
     return Identity(stored.cluster, stored.node, stored.incarnation, stored.membership)
 

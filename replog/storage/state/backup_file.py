@@ -196,8 +196,8 @@ class BackupFile:
         facts, _ = read_page(self._descriptor, self.path, _KIND, _VERSION, BackupFacts)
         if facts.stream_version != STREAM_VERSION:
             raise Refused(
-                f"{self.path} has snapshot format {facts.stream_version}, and this release reads {STREAM_VERSION}; "
-                f"use release {facts.release} to restore it, then replace its nodes one by one."
+                f"{self.path} has snapshot format {facts.stream_version}, but this release reads {STREAM_VERSION}; "
+                f"use release {facts.release} to restore it, then upgrade by replacing the nodes one by one."
             )
         return facts
 
@@ -251,7 +251,7 @@ class BackupFile:
             buffer += self._read(position + len(buffer), HEADER.unpack_from(buffer)[0])
             frame = decode_frame(buffer, 0, previous)
         if frame is None:
-            raise Damaged("the file ends in the middle of a frame")
+            raise Damaged("the backup file is truncated: it ends in the middle of a frame")
         return frame
 
     def load(self, store: StateStore, progress: Progress = lambda _done, _all: None) -> None:

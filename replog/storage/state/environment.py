@@ -95,26 +95,26 @@ def checked_bytes(stored: bytes, name: str) -> bytes:
     """Verify the checksum that ``encode_checked`` added, and return the msgpack bytes. Raises ``Damaged``."""
     data = stored[_CHECKSUM.size :]
     if len(stored) < _CHECKSUM.size or _CHECKSUM.unpack_from(stored)[0] != crc32c(data):
-        raise Damaged(f"its {name} record fails its checksum")
+        raise Damaged(f"the state file's {name} record fails its checksum")
     return data
 
 
 def decode_position(stored: bytes | None, *, allow_first_release: bool = False) -> StatePosition:
     """Verify and decode the state's position record. Raises ``Damaged`` or ``UnknownFormat``."""
     if stored is None:
-        raise Damaged("it has no position record")
+        raise Damaged("the state file has no position record, which stores the last applied slot")
     try:
         position = _position_decoder.decode(checked_bytes(stored, "position"))
     except msgspec.DecodeError as error:
-        raise Damaged(f"its position record can't be decoded: {error}") from error
+        raise Damaged(f"the state file's position record can't be decoded: {error}") from error
     if position.format == _FIRST_RELEASE_STATE_FORMAT:
         if not allow_first_release:
             raise UnknownFormat(
-                f"it has format {position.format}, from the first release of replog; a node migrates it when it starts "
-                "on the data directory that this state was written in"
+                f"the state file has format {position.format}, from the first release of replog, and is not migrated "
+                "yet; a node migrates it when it starts on the data directory that this state was written in"
             )
     elif position.format != FORMAT:
-        raise UnknownFormat(f"it has format {position.format} and this program reads format {FORMAT} only")
+        raise UnknownFormat(f"the state file has format {position.format} and this program reads format {FORMAT} only")
     return position
 
 
@@ -187,7 +187,8 @@ class StateEnvironment(StateFile):
             position = decode_position(transaction.get(POSITION_KEY), allow_first_release=self._is_migrating)
             if position.transaction != transaction.id():
                 raise Damaged(
-                    f"its root page says transaction {transaction.id()} and its tree says {position.transaction}"
+                    f"the state file is inconsistent: its LMDB root page says transaction {transaction.id()}, "
+                    f"but its data was written by transaction {position.transaction}"
                 )
         return position
 

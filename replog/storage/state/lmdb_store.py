@@ -333,7 +333,9 @@ class LmdbStateStore:
         """
         with self._receiving():
             if self._received is None:
-                raise Damaged("no snapshot was being received; the transfer begins again")
+                raise Damaged(
+                    "can't install a snapshot because no snapshot was being received; the transfer begins again"
+                )
             try:
                 self._received.finish(applied_through)
             except Damaged:

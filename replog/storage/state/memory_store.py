@@ -238,11 +238,11 @@ class MemoryStateStore:
         received = bytes(self._received)
         if hashlib.blake2b(received, digest_size=16).digest() != self._receiving:
             self._receiving = b""
-            raise Damaged("the received state does not match its name; it is fetched again from the beginning")
+            raise Damaged("the received state snapshot fails its checksum; it is fetched again from the beginning")
         durable = msgspec.msgpack.decode(received, type=_Durable)
         if durable.applied_through != applied_through:
             self._receiving = b""
-            raise Damaged(f"the received state is at slot {durable.applied_through}, not {applied_through}")
+            raise Damaged(f"the received state snapshot is at slot {durable.applied_through}, not {applied_through}")
         return durable
 
     @property

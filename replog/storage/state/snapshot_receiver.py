@@ -93,7 +93,8 @@ class ReceivedSnapshot:
         except (OSError, lmdb.Error, StorageError) as error:
             if is_disk_full_error(error):
                 raise StorageFull(
-                    f"{path}: no space to receive a state ({DISK_FULL}). Free some space; the node retries by itself."
+                    f"{path}: no space to receive a state snapshot ({DISK_FULL}). "
+                    "Free some space; the node retries by itself."
                 ) from error
             raise
         return cls(environment, _Receiving(name, 0, name))
@@ -173,24 +174,32 @@ class ReceivedSnapshot:
     def _take(self, body: Body, size: int) -> None:
         receiving = self._receiving
         if receiving.is_whole or isinstance(body, Begin) != (receiving.received_bytes == 0):
-            raise Damaged("the received state has frames in the wrong order")
+            raise Damaged("the received state snapshot has frames in the wrong order")
         match body:
             case Begin(version, name, applied_through):
                 if version != STREAM_VERSION or name != receiving.name:
-                    raise Damaged(f"the received state is of version {version}, or of another snapshot")
+                    raise Damaged(
+                        f"the received data belongs to another snapshot, or its format version ({version}) "
+                        "is unsupported"
+                    )
                 receiving.applied_through = applied_through
             case Rows(tree, pairs):
                 first, second = receiving.counts
                 receiving.counts = (first + len(pairs), second) if tree == 0 else (first, second + len(pairs))
                 if tree not in (0, 1) or not pairs or (tree == 0 and second):
-                    raise Damaged("the received state has rows of an unknown tree")
+                    raise Damaged(
+                        "the received state snapshot has a frame of rows that is empty, out of order "
+                        "or for an unknown tree"
+                    )
                 if first_damaged(tree, pairs) is not None:
-                    raise Damaged("the received state has a row that fails its checksum")
+                    raise Damaged("the received state snapshot has a row that fails its checksum")
                 self._pending.append(body)
                 self._pending_bytes += size
             case End(counts):
                 if counts != receiving.counts:
-                    raise Damaged(f"the received state has {receiving.counts} rows and says {counts}")
+                    raise Damaged(
+                        f"the received state snapshot has {receiving.counts} rows, but its last frame says {counts}"
+                    )
                 receiving.is_whole = True
 
     def _commit(self, *, finish_at: Slot | None = None) -> None:

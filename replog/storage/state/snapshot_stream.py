@@ -87,16 +87,16 @@ def decode_frame(buffer: bytearray, start: int, previous: bytes) -> tuple[Body, 
         return None
     length, checksum, digest = HEADER.unpack_from(buffer, start)
     if checksum != _length_checksum(previous, length):
-        raise Damaged("a frame of the received state has a corrupt length")
+        raise Damaged("a frame of the received state snapshot has a corrupt length")
     if len(buffer) < body_start + length:
         return None
     data = buffer[body_start : body_start + length]
     if hashlib.blake2b(data, digest_size=16, key=previous).digest() != digest:
-        raise Damaged("a frame of the received state fails its digest")
+        raise Damaged("a frame of the received state snapshot is corrupt: it fails its digest check")
     try:
         return _decoder.decode(data), HEADER.size + length, digest
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Damaged(f"a frame of the received state can't be decoded: {error}") from error
+        raise Damaged(f"a frame of the received state snapshot can't be decoded: {error}") from error
 
 
 def _length_checksum(previous: bytes, length: int) -> int:
@@ -240,7 +240,9 @@ class LmdbStateSnapshot:
     def _pairs(self, tree: int, start: bytes) -> list[Row]:
         """Return the rows of one frame. Frame boundaries are part of the format and must not depend on the reader."""
         if self._transaction is None:
-            raise StorageError("this snapshot of the state is closed; the transfer continues from another one")
+            raise StorageError(
+                "can't read this state snapshot because it is closed; the transfer continues from another one"
+            )
         cursor = self._transaction.cursor(self._trees[tree])
         pairs: list[Row] = []
         if not (cursor.set_range(start) if start else cursor.first()):

@@ -80,14 +80,14 @@ def read_journal(path: Path, owner: Identity | None) -> tuple[Ring, bytes]:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
-        raise Damaged("it is missing") from None
+        raise Damaged("the journal file is missing") from None
     except OSError as error:
         raise lacking(f"{path} can't be read", error) or StorageError(f"it can't be read: {error}") from error
     try:
         size = os.fstat(descriptor).st_size
         ring = decode_header(_read(descriptor, 0, BLOCK_BYTES), owner)
         if size < ring.blocks * BLOCK_BYTES:
-            raise Damaged(f"it is truncated: {size} bytes instead of {ring.blocks * BLOCK_BYTES}")
+            raise Damaged(f"the journal file is truncated: {size} bytes instead of {ring.blocks * BLOCK_BYTES}")
         return ring, _read(descriptor, 0, ring.blocks * BLOCK_BYTES)
     finally:
         os.close(descriptor)

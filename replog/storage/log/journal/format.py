@@ -170,8 +170,8 @@ def decode_body(body: bytes) -> list[LogWrite]:
         return [stored.write() for stored in _decode(body)]
     except (msgspec.DecodeError, ValueError) as error:
         raise Damaged(
-            f"a record of the journal can't be decoded, and its checksum is right: {error}. Nothing was changed; use "
-            "the release that wrote it."
+            f"a record of the journal can't be decoded although its checksum is valid: {error}. Nothing was changed; "
+            "use the release that wrote it."
         ) from error
 
 
@@ -192,15 +192,15 @@ def decode_header(block: bytes, owner: Identity | None) -> Ring:
         StorageError: The journal has another version, or belongs to another data directory.
     """
     if len(block) < BLOCK_BYTES or not block.startswith(_MAGIC):
-        raise Damaged("its first block is not that of a journal")
+        raise Damaged("the file's first block is not a journal header")
     fields = block[: _HEADER.size]
     if _CRC.unpack_from(block, _HEADER.size)[0] != crc32c(fields):
-        raise Damaged("its first block fails its checksum")
+        raise Damaged("the journal's first block (its header) fails its checksum")
     _magic, version, size_bytes, id_, cluster, node, incarnation = _HEADER.unpack(fields)
     if version != _VERSION:
-        raise StorageError(f"it has version {version} and this program reads version {_VERSION} only")
+        raise StorageError(f"the journal has version {version}, but this program reads version {_VERSION} only")
     if owner is not None and (cluster, node, incarnation) != _names_of(owner):
-        raise StorageError("it belongs to another directory")
+        raise StorageError("the journal belongs to another directory: its cluster, node or data directory id differs")
     return Ring(id_, size_bytes)
 
 

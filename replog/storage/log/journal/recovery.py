@@ -241,12 +241,15 @@ def _read_and_validate(file: Path, read: Callable[[], tuple[Ring, bytes]], mark:
 
 def _check_matches_log(ring: Ring, data: bytes, mark: JournalMark) -> None:
     if ring.id != mark.id:
-        raise Damaged("its id does not match the journal id stored in the log")
+        raise Damaged("the journal's id does not match the journal id stored in the log")
     match check_anchor(ring, data, mark):
         case Anchor.OLDER:
-            raise Damaged(f"it lacks record {mark.last}, which the log has: it is an older copy")
+            raise Damaged(f"the journal is an older copy: it lacks record {mark.last}, which the log already has")
         case Anchor.LATER:
-            raise Damaged(f"a later record has overwritten record {mark.last}, which is the log's last")
+            raise Damaged(
+                f"the journal is newer than the log: a later record has overwritten record {mark.last}, "
+                "the last one that the log has checkpointed"
+            )
         case Anchor.SOUND:
             pass
 

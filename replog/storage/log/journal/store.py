@@ -262,7 +262,7 @@ class JournaledLogStore:
         if not found and from_slot <= min(through, overlay.chosen_through):
             if overlay is not self._overlay:  # a checkpoint, and perhaps a compaction, ran meanwhile
                 return self.read(from_slot, through, slots_max=slots_max, bytes_max=bytes_max)
-            raise Damaged(f"slot {from_slot}: its record is missing though the slot is known chosen; {REPAIR}")
+            raise Damaged(f"slot {from_slot}: its record is missing from the log although the slot is chosen; {REPAIR}")
         return found
 
     def _records(self, overlay: Overlay, first: Slot, last: Slot, bytes_max: int) -> Iterator[AcceptedSlot]:

@@ -243,7 +243,7 @@ def test_a_journal_that_is_gone_is_not_begun_anew(directory: Path) -> None:
     journal(directory).unlink()
     for limits in (JOURNALED, DIRECT):
         text = refusal(directory, limits=limits)
-        assert "it is missing" in text
+        assert "the journal file is missing" in text
         assert "put back the one that the node wrote last" in text
         assert "replace a dead node" in text
     journal(directory).write_bytes(data)

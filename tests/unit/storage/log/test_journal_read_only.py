@@ -73,7 +73,7 @@ def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> No
     assert inspect(directory).log.problems == (finding.problem,)
     journal(directory).unlink()
     (finding,) = verify(directory).findings
-    assert "it is missing" in finding.problem
+    assert "the journal file is missing" in finding.problem
     assert finding.consequence == "the node does not start"
 
 

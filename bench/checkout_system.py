@@ -1,6 +1,6 @@
-"""A checkout of this project as a system under measurement, for ``bench against``.
+"""Benchmark the replog in another source tree (a git checkout), for ``bench against``.
 
-The replicas and the load generator import replog from the checkout alone. They run a copy of ``bench.load`` under
+The replicas and the load generator import replog from that checkout alone. They run a copy of ``bench.load`` under
 another package name, so both sides get the same load although each checkout has its own ``bench``. The modules of
 ``bench.load`` that they import must therefore use only public names of replog, and nothing else of ``bench``.
 """
@@ -29,7 +29,7 @@ _START_S_MAX = 60.0
 
 
 class Checkout(System):
-    """The replog in the directory ``root``, with its default settings.
+    """A system under test: the replog version in the source tree ``root``, with its default settings.
 
     Raises:
         BenchError: The directory has no replog package.
@@ -67,7 +67,10 @@ class Checkout(System):
 
 
 class _CheckoutCluster(Cluster):
-    """A cluster that ``cluster_host`` runs. This process never connects to it, since its wire format may differ."""
+    """A cluster of another replog version, run by the ``cluster_host`` child process.
+
+    This process never connects to the cluster, since its wire format may differ.
+    """
 
     def __init__(self, system: str, description: dict[str, Any], folder: Path, environment: Mapping[str, str]) -> None:
         self._system = system
@@ -92,7 +95,7 @@ class _CheckoutCluster(Cluster):
         )
 
     async def measure(self, plan: LoadPlan, *, during: During | None = None) -> Measurement:
-        """Measure one window. Faults cannot be injected."""
+        """Run the load for one measurement period and return the result. This cluster supports no fault injection."""
         assert during is None
         command = await self.generator(plan)
         async with open_slice_runner(command, plan, system=self._system, servers=self.servers) as runner:

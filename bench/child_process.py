@@ -90,7 +90,7 @@ class Child:
                     yield bytes(line)
 
     async def read_line(self, timeout_s: float) -> bytes:
-        """Return the next line of its stdout. Do not mix this with ``lines``.
+        """Return the next line of the child's stdout. Do not use this on a child that is also read with ``lines``.
 
         Raises:
             ChildFailed: The process ended, or wrote no line in time.
@@ -145,9 +145,9 @@ def cpu_s(pid: int) -> float:
 
 
 def precise_cpu_s(pid: int) -> float:
-    """Return the CPU time of all threads of a process, or 0 if it is gone.
+    """Return the CPU seconds of all threads of a process from its CPU clock, or 0 if it no longer exists.
 
-    ``cpu_s`` counts in ticks of 10 ms, which is too coarse for a slice. This reads the process's CPU clock.
+    ``cpu_s`` counts in ticks of 10 ms, which is too coarse for short measurements.
     """
     try:
         return time.clock_gettime(~pid << 3 | 2)  # The id that clock_getcpuclockid(3) returns on Linux.

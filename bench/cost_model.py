@@ -56,7 +56,10 @@ def fit(loads: Sequence[Load]) -> Prices:
 
 
 def _solve_non_negative(shares: numpy.ndarray) -> list[float]:
-    """Solve ``shares @ prices = 1`` by least squares. Fix a negative price at zero and refit the others."""
+    """Solve ``shares @ prices = 1`` for the cost model's coefficients by least squares.
+
+    A coefficient that comes out negative is set to zero, and the others are fitted again.
+    """
     active = list(range(shares.shape[1]))
     while active:
         found = numpy.linalg.lstsq(shares[:, active], numpy.ones(len(shares)), rcond=None)[0]

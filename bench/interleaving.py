@@ -1,8 +1,8 @@
-"""Measures several systems in short interleaved slices, for ``bench against`` and ``bench compare``.
+"""Measure several systems in alternating short bursts of load (slices), for ``bench against`` and ``bench compare``.
 
-The speed of a shared machine changes within seconds. All clusters therefore keep running and take turns under load.
+The speed of a shared machine changes within seconds. All clusters therefore keep running and are loaded one at a time.
 A round gives each of them one slice, so the slices of a round see nearly the same machine. After a few rounds all
-clusters are replaced by new instances; ``intervals`` explains why.
+clusters are recreated, because two clusters of the same code can differ in speed for as long as they live.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ _JIT_WARMUP_S = 3.0
 
 @attrs.frozen(kw_only=True)
 class Interleaved(Outcome):
-    """The slices of a run.
+    """The results of a benchmark in which the systems were loaded alternately in short bursts.
 
     Attributes:
-        background_cores: For each system, the mean number of cores its servers used during other systems' slices.
+        background_cores: For each system, the mean number of cores its servers used while another system was measured.
     """
 
     background_cores: Mapping[str, float]
 
 
 def split_rounds(rounds: int, instances: int) -> list[range]:
-    """Divide the round numbers evenly among the instances. No instance is left without a round."""
+    """Divide the rounds evenly among ``instances`` successive sets of new clusters. Each set gets at least one."""
     count = min(rounds, instances)
     return [range(rounds * number // count, rounds * (number + 1) // count) for number in range(count)]
 
@@ -73,19 +73,19 @@ def round_orders(items: Sequence[_T], rounds: int, rng: random.Random) -> list[l
 async def measure_interleaved(
     title: str, groups: Sequence[Sequence[Cell]], *, options: RunOptions, instances: int, folder: Path
 ) -> Interleaved:
-    """Measure every cell in ``options.rounds`` slices.
+    """Measure each cell (one workload on one cluster) in ``options.rounds`` short bursts, alternating between cells.
 
-    A cell that fails loses its remaining slices on that instance. Ctrl-C keeps the finished slices.
+    A cell that fails is skipped until the clusters are next recreated. Ctrl-C keeps the finished measurements.
 
     Args:
         title: The label of the progress display.
-        groups: The cells. Those in one group take turns and can be compared with each other.
-        options: The number of rounds, the length of a slice and the warm-up of each load on each instance.
-        instances: How many times all clusters are started anew.
+        groups: Sets of cells. The cells of one set are measured alternately and can be compared with each other.
+        options: The number of rounds, the length of a burst, and the warm-up of each load on each new cluster.
+        instances: How many times all clusters are created anew.
         folder: The directory for the clusters' data.
 
     Raises:
-        ReplogError: A cluster did not start for the first instance.
+        ReplogError: A cluster did not start the first time that it was created.
     """
     shares = split_rounds(options.rounds, instances)
     with progress(title, len(shares) * len(groups)) as step:
@@ -97,7 +97,7 @@ async def measure_interleaved(
 
 
 class _Run:
-    """The state of one call of ``measure_interleaved``."""
+    """The working state of one benchmark run that loads several clusters alternately (``measure_interleaved``)."""
 
     def __init__(self, groups: Sequence[Sequence[Cell]], options: RunOptions, folder: Path, step: Step) -> None:
         self._groups = groups
@@ -121,7 +121,7 @@ class _Run:
         )
 
     async def measure_instance(self, instance: int, rounds: range) -> None:
-        """Start all clusters in random order and run the rounds of every group on them."""
+        """Start a new cluster of every system in random order, and run the given measurement rounds on them."""
         setups = list(dict.fromkeys(cell.setup for cell in self._cells if not cell.setup.system.needs_fresh_cluster))
         self._rng.shuffle(setups)
         async with AsyncExitStack() as stack:
@@ -193,7 +193,7 @@ class _Run:
 
     @contextmanager
     def _watching_others(self, loaded: Setup, clusters: Mapping[Setup, Cluster]) -> Iterator[None]:
-        """Add up the CPU time that the clusters without load use during the block."""
+        """Add up the CPU time that the idle clusters use while the ``with`` block measures another cluster."""
         others = {setup.system.name: cluster.servers for setup, cluster in clusters.items() if setup is not loaded}
 
         def cpu_s() -> dict[str, float]:

@@ -1,9 +1,9 @@
-"""Confidence intervals for the ratio of two systems that were loaded in interleaved slices.
+"""Confidence intervals for the ratio of two systems that were loaded alternately in short bursts (slices).
 
 Two clusters of the same code can differ for as long as they live, because of where their processes run and where their
-files lie. Slices of one cluster instance are therefore not independent samples, and an interval over slices would be
-too narrow. The sampling unit here is the instance: the paired slices of each instance give one ratio, and the interval
-is Student's t interval over the logarithms of those ratios.
+files lie. Slices of one cluster are therefore not independent samples, and an interval over slices would be too narrow.
+The benchmark instead recreates the clusters several times, and each such instance is one sample: its paired slices give
+one ratio. The interval is Student's t interval over the logarithms of those ratios.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ Verdict = Literal["higher", "lower", "inconclusive", "no interval"]
 
 @attrs.frozen
 class Ratio:
-    """The estimate of a ratio.
+    """The estimated ratio of a metric between two systems. Each time the clusters are recreated gives one sample.
 
     Attributes:
-        value: The geometric mean over the instances, or NaN without data.
-        interval: The confidence interval, or None with fewer than two instances.
-        instances: The number of instances that gave a ratio.
+        value: The geometric mean of the samples, or NaN without data.
+        interval: The confidence interval, or None with fewer than two samples.
+        instances: The number of samples.
     """
 
     value: float
@@ -42,14 +42,14 @@ class Ratio:
 
     @property
     def verdict(self) -> Verdict:
-        """Say whether the interval lies above 1, lies below 1 or contains 1."""
+        """Say whether the confidence interval is above 1, below 1, or contains 1 (no significant difference)."""
         if self.interval is None:
             return "no interval"
         low, high = self.interval
         return "higher" if low > 1 else "lower" if high < 1 else "inconclusive"
 
     def as_json(self, key: str) -> dict[str, Any]:
-        """Return the value under ``key``, and the interval and the verdict under keys that start with it."""
+        """Return JSON fields: the ratio under ``key``, and its interval and significance under related keys."""
         return {
             key: round(self.value, 4) if self.instances else None,
             f"{key}_interval": self.interval and [round(bound, 4) for bound in self.interval],
@@ -58,16 +58,17 @@ class Ratio:
 
 
 def paired(ours: Iterable[Measurement], theirs: Iterable[Measurement]) -> list[Pair]:
-    """Match the slices of the same round. A slice without a partner is left out."""
+    """Pair two systems' measurements from the same round. A measurement that only one system has is left out."""
     partners = {(each.instance, each.round): each for each in theirs}
     return [(each, partners[key]) for each in ours if (key := (each.instance, each.round)) in partners]
 
 
 def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
-    """Estimate ``metric`` of the first system divided by ``metric`` of the second.
+    """Estimate ``metric`` of the first system divided by ``metric`` of the second, with a confidence interval.
 
-    The slices of an instance are pooled before the division. A stall then counts by its length, even if it fills a
-    whole slice. An instance in which a system has no positive figure is left out.
+    Each time the clusters were recreated gives one sample, and its measurements are pooled before the division. A stall
+    then counts by its length, even if it fills a whole measurement. A sample is left out if the metric is not positive
+    for both systems.
     """
     by_instance: dict[int, list[Pair]] = {}
     for pair in pairs:
@@ -85,7 +86,7 @@ def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
 
 
 def t_critical(degrees: int) -> float:
-    """Return the bound that Student's t with so many degrees of freedom stays within, with probability CONFIDENCE."""
+    """Return the two-sided critical value of Student's t distribution at the level ``CONFIDENCE``."""
     low, high = 0.0, math.pi / 2
     for _ in range(50):
         angle = (low + high) / 2

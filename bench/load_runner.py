@@ -22,7 +22,7 @@ def measure_and_show(
     columns: Sequence[Column],
     settings: dict[str, Any] | None = None,
 ) -> int:
-    """Measure the cells, print the table, write the result file and return the exit code."""
+    """Measure each workload on its cluster, print the table, write the result file and return the exit code."""
     with options.data_folder() as folder:
         outcome = trio.run(lambda: measure_rounds(command, cells, rounds=options.rounds, folder=folder))
         with result_file(

@@ -48,7 +48,7 @@ def _is_interrupt(error: BaseException | None) -> bool:
 
 
 def exit_code(failures: Sequence[str]) -> int:
-    """Return the exit code of a run: that of an interrupt, that of ``ChildFailed`` after any failure, otherwise 0."""
+    """Return the process exit code: the interrupt code after Ctrl-C, ``ChildFailed``'s code after a failure, else 0."""
     if INTERRUPTED in failures:
         return ExitCode.INTERRUPTED
     return ChildFailed.exit_code if failures else ExitCode.OK

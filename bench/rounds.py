@@ -52,7 +52,7 @@ class Outcome:
 
 
 async def measure_rounds(title: str, cells: Sequence[Cell], *, rounds: int, folder: Path) -> Outcome:
-    """Start the clusters that the cells need, and measure each cell once per round.
+    """Start the clusters, and measure each cell (one workload on one cluster) once per round.
 
     A failed measurement is recorded and the run continues. Ctrl-C keeps the completed measurements.
     """
@@ -79,7 +79,10 @@ async def _warm_up(setups: Sequence[Setup], cells: Sequence[Cell], pool: Cluster
 
 
 def _cluster_key(cell: Cell) -> Setup | Cell:
-    """Return the key that groups consecutive cells on one resumed cluster. A fresh cluster is never shared."""
+    """Return a grouping key that is equal for workloads that can run back to back on the same cluster.
+
+    If the system needs a new cluster for every measurement, each workload gets its own key.
+    """
     return cell if cell.setup.system.needs_fresh_cluster else cell.setup
 
 

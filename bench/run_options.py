@@ -147,10 +147,8 @@ def with_own_defaults(command: _Command) -> _Command:
     """Make a subcommand's own ``RunOptions`` defaults apply to the options that the command line omits.
 
     As soon as one option is given, the parser builds a new ``RunOptions`` from the class defaults, so ``--json`` would
-    turn
-    a one-hour run into six seconds. This decorator gives the subcommand a subclass with its own defaults, which also
-    appear
-    in its help.
+    turn a one-hour run into six seconds. This decorator gives the subcommand a subclass with its own defaults, which
+    also appear in its help.
     """
     own = inspect.signature(command).parameters["options"].default
     fields = {

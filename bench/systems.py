@@ -58,9 +58,10 @@ class Cluster(abc.ABC):
         """Run a load generator process against the cluster for one window, and return the measurement."""
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
-        """Return the command of a load generator that can run ``plan`` in slices.
+        """Return the command line of a load generator that runs ``plan`` in short bursts on request (``--slices``).
 
-        A system with ``needs_fresh_cluster`` does not need one, because ``measure`` runs each of its slices.
+        A system with ``needs_fresh_cluster`` need not implement this, because each of its bursts is a call of
+        ``measure``.
         """
         raise BenchError(f"{type(self).__name__} has no load generator that supports interleaved runs (--slices).")
 

@@ -202,8 +202,8 @@ class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
     Attributes:
         record_count: The number of records checked.
         violations: A message for each record that is inconsistent with itself or with another record.
-        balances: This range's contribution to each kind of account, modulo ``handlers.invariants.MODULUS``. Summed over
-            all pages of one state, every balance must be 0.
+        balances: This range's contribution to each double-entry check (such as reserved stock against unpaid orders),
+            modulo ``handlers.invariants.MODULUS``. Summed over all pages of one state, every balance must be 0.
         next_cursor: The cursor of the next page; empty on the last page.
     """
 
@@ -214,7 +214,7 @@ class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
 
 
 class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """A customer's credentials. Login sessions that were issued under an earlier ``epoch`` are revoked."""
+    """A customer's credentials. ``epoch`` is a revocation counter: sessions issued under a lower value are invalid."""
 
     customer: str
     name: str

@@ -123,7 +123,10 @@ class ShopClient:
     async def set_terms(
         self, currency: str, tax_ppm: int, *, shipping_minor: int = 0, free_from_minor: int = 0
     ) -> TermsSet | Refusal:
-        """Set both tax and shipping for future checkouts in a currency. See ``commands.SetTerms``."""
+        """Set the tax rate and shipping charge for future checkouts in a currency.
+
+        ``commands.SetTerms`` describes the arguments.
+        """
         return expect(await self.run(commands.SetTerms(currency, tax_ppm, shipping_minor, free_from_minor)), TermsSet)
 
     async def check_out(
@@ -180,7 +183,11 @@ class ShopClient:
         return result if isinstance(result, RefundOwed) else expect(result, OrderAdvanced)
 
     async def ship_order(self, order: str, *, units: int = -1) -> OrderAdvanced | Refusal:
-        """Mark an order as shipped. If ``units`` is given and differs from the order's units, it is refused."""
+        """Mark an order as shipped.
+
+        ``units`` is the number of items in the parcel. If it is given and the order now has a different number, as
+        after a partial cancellation, the shop refuses the command.
+        """
         return expect(await self.run(commands.ShipOrder(order, units)), OrderAdvanced)
 
     async def deliver_order(self, order: str) -> OrderAdvanced | Refusal:

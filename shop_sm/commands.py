@@ -131,7 +131,10 @@ class RefundOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class ExpireOrders(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=11):
-    """Expire up to ``orders_max`` overdue orders. Send it periodically when the shop receives no other commands."""
+    """Cancel up to ``orders_max`` unpaid orders whose payment deadline has passed, marking them as expired.
+
+    Every other command also expires a few orders, so only an idle shop needs to be sent this one periodically.
+    """
 
     orders_max: int = 100
 
@@ -213,8 +216,9 @@ class CheckOut(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 class CancelLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=18):
     """Cancel part of an unshipped order, at most once per ``reference``. If the part was paid for, a refund is due.
 
-    If ``tells_kinds`` is true, a reference that a return already used is refused with ``CancellationDiffers``. If it is
-    false, as in older commands, a return with the same reference and lines counts as an earlier run of this command.
+    ``tells_kinds`` makes the shop distinguish cancellations from returns. If it is true, a reference that a return
+    already used is refused with ``CancellationDiffers``. If it is false, as in older commands, this command is treated
+    as a retry of a return that has the same reference and lines.
     """
 
     order: str
@@ -257,7 +261,8 @@ class ReturnLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
     The goods go back into stock and a refund of their price is due. Write off damaged goods with ``AdjustStock``.
 
     Attributes:
-        tells_kinds: As in ``CancelLines``.
+        tells_kinds: Refuse a reference that a partial cancellation already used, instead of treating this command as
+            its retry.
         units: The order's unit count as the caller last read it. If another return has changed the count, the command
             is refused with ``UnitsDiffer``. -1 skips this check.
     """
@@ -270,10 +275,10 @@ class ReturnLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class TryPayment(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=25):
-    """Record on a placed order that a card may be authorised under ``reference``.
+    """Record on an unpaid order that a card authorisation (a hold on funds) may be made under ``reference``.
 
-    A web process sends this before it tries another card. Even if that process crashes, the authorisation is then
-    released when the order is closed or paid in another way.
+    A web process sends this before it tries another card. Even if that process crashes, the recorded reference lets the
+    hold be released when the order is cancelled, expires or is paid in another way.
     """
 
     order: str
@@ -281,7 +286,10 @@ class TryPayment(msgspec.Struct, array_like=True, forbid_unknown_fields=True, fr
 
 
 class FillCart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=26):
-    """Set the cart quantities of several products atomically, with one ``revision`` check as in ``SetCart``."""
+    """Set the cart quantities of several products atomically.
+
+    A change is refused with ``CartDiffers`` unless the cart is at ``revision``. -1 skips this check.
+    """
 
     customer: str
     lines: list[Wanted]

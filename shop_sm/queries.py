@@ -23,7 +23,10 @@ class ProductsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class LowStockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """List products on sale with at most ``at_most`` units on hand, in SKU order. Any page may be short."""
+    """List products on sale with at most ``at_most`` units on hand, in SKU order.
+
+    A page may hold few or no products even though more pages follow.
+    """
 
     at_most: int
     after: str = ""
@@ -96,7 +99,10 @@ class CartQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13):
 
 
 class EventsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
-    """List the events after event number ``after`` and, if ``reader`` is given, after that reader's position."""
+    """List the change feed's events after event number ``after``.
+
+    If ``reader`` names a consumer of the feed, events that it has acknowledged with ``MarkRead`` are also skipped.
+    """
 
     after: int = 0
     limit: int = 100

@@ -97,7 +97,7 @@ class FeedOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=13)
 
 
 class ReadMarked(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=14):
-    """The reader's position in the change feed is now ``event``; it resumes with the following event."""
+    """The result of ``MarkRead``: the consumer has acknowledged the change feed through event number ``event``."""
 
     reader: str
     event: int
@@ -123,7 +123,7 @@ class Malformed(Refusal, frozen=True, tag=20):
 
 
 class InvalidField(Refusal, frozen=True, tag=21):
-    """A field of the command has an invalid value; see ``limits``."""
+    """A refusal: a field of the command has an invalid value, such as one outside the bounds in ``shop_sm.limits``."""
 
     field: str
     reason: str
@@ -262,7 +262,7 @@ class PaymentUsed(Refusal, frozen=True, tag=37):
 
 
 class TriedTooOften(Refusal, frozen=True, tag=46):
-    """The order has reached its limit of recorded payment attempts."""
+    """A refusal to record another card payment attempt, because the order already has the maximum number."""
 
     order: str
     limit: int
@@ -343,7 +343,7 @@ class CartDiffers(Refusal, frozen=True, tag=43):
 
 
 class UnitsDiffer(Refusal, frozen=True, tag=44):
-    """A shipment or return assumed that the order has ``units`` items, but it has ``expected`` items."""
+    """A refusal of a shipment or return: the caller gave ``units`` items, but the order now has ``expected``."""
 
     order: str
     units: int

@@ -140,7 +140,7 @@ def customer_of(client: int) -> str:
 
 
 def order_of(client: int, number: int) -> PlaceOrder:
-    """Return the order, of one to three lines, that is derived from ``client`` and ``number``."""
+    """Build an order of one to three lines from ``client`` and ``number`` alone, so any client can reconstruct it."""
     first = client + number
     skus = [SKUS[(first + offset) % len(SKUS)] for offset in range(1 + number % 3)]
     lines = [Wanted(sku, 1 + (number + offset) % 4) for offset, sku in enumerate(skus)]

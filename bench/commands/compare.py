@@ -170,7 +170,7 @@ def _print_lines(
 
 @attrs.frozen
 class _Gap:
-    """A system's median failover time. If ``is_over`` is false, the outage was cut short: ``ms`` is a lower bound."""
+    """A system's median failover time. If ``is_over`` is false, the trial ended mid-outage: ``ms`` is a lower bound."""
 
     ms: float
     is_over: bool
@@ -180,7 +180,10 @@ class _Gap:
 
 
 def _gaps(strikes: list[FailoverTrial]) -> dict[str, _Gap]:
-    """Return each system's median failover time. The median is exact if fewer than half the outages were cut short."""
+    """Return each system's median failover time.
+
+    The median is exact if fewer than half the trials ended before the system recovered. Otherwise it is a lower bound.
+    """
     return {row["system"]: _Gap(row["gap_ms"], 2 * row["not_over"] < row["strikes"]) for row in gap_rows(strikes)}
 
 
@@ -223,11 +226,10 @@ def _print_systems(systems: Sequence[System], gaps: dict[str, _Gap], missing: di
 
 
 def _ratios(series: Series, all_series: Sequence[Series]) -> dict[str, Any]:
-    """Return the ratios of replog to ``series``, using the replog row with the same concurrency and most connections.
+    """Return replog's performance relative to another system's measurements, ``series``, at the same concurrency.
 
-    That row matches the other systems' connection count. replog may be faster over one connection, but that is a
-    different
-    workload, and the table shows both.
+    Of replog's results, the one with the most connections is used, because it matches the other systems' connection
+    count. replog may be faster over one connection, but that is a different workload, and the table shows both.
     """
     rows = [each for each in all_series if each.system == Replog.name and _is_pair(each, series)]
     if not rows:
@@ -250,7 +252,10 @@ def _stored_ratios(ours: Series, theirs: Series) -> dict[str, Any]:
 
 
 def _comparisons(all_series: Sequence[Series]) -> list[tuple[Series, Series]]:
-    """Pair each replog row with each comparable row, since 1 and 16 connections are different workloads."""
+    """Return the (replog, other system) pairs of results for which ratios are reported.
+
+    Each replog connection count gets its own pair, since 1 and 16 connections are different workloads.
+    """
     peers = sorted((each for each in all_series if each.system != Replog.name), key=_order)
     return [(ours, theirs) for theirs in peers for ours in all_series if _is_pair(ours, theirs)]
 

@@ -26,7 +26,7 @@ _STATUS_S_MAX = 30.0
 
 @attrs.frozen
 class _Window:
-    """One measurement of the light client, with the commands per second that the leader applied during the flood."""
+    """One measurement of the low-rate client, with the leader's total throughput while another client overloads it."""
 
     client: str
     measured: Measurement

@@ -66,7 +66,10 @@ def _commits(folder: Path, records: Numbers, options: RunOptions, step: Step) ->
 
 
 def _hand_overs() -> list[dict[str, Any]]:
-    """Return the log writer configurations: each GIL switch interval with a busy loop, an idle loop, and no thread."""
+    """Return the configurations in which to measure handing writes to the log writer thread.
+
+    They are a busy event loop at each GIL switch interval, an idle event loop, and writing without the thread.
+    """
     threaded = [
         {"switch_interval_s": interval, "is_threaded": True, "is_busy": True} for interval in _SWITCH_INTERVALS_S
     ]

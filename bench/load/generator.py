@@ -2,7 +2,8 @@
 
     python -m bench.load.generator --endpoints HOST:PORT,... --outstanding 256 --connections 16 --seconds 6 ...
 
-It reports in the JSON-lines protocol of ``bench.load.window``, or with ``--slices`` in that of ``bench.load.slices``.
+It measures once and prints the JSON lines described in ``bench.load.window``. With ``--slices`` it stays connected and
+runs a short burst of load for each request on stdin, as described in ``bench.load.slices``.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ async def _run_closed_loop_caller(call: Call, log: ReplyLog) -> None:
 
 
 async def run_slices(endpoints: list[str], plan: LoadPlan) -> None:
-    """Connect, prepare, and run one slice of a closed loop for each line on stdin."""
+    """Connect, load the initial data, and run one short burst of closed-loop load for each request line on stdin."""
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(plan.connections)]
         await prepare(clients[0], plan)

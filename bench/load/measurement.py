@@ -32,8 +32,8 @@ class Measurement:
         answers_per_10_ms: The number of replies in each 10 ms, if the plan requested a timeline.
         gaps: The longest gaps between replies as (length, start) in seconds, if the plan requested a timeline.
         is_client_single_threaded: Whether the load generator can use only one core.
-        instance: For an interleaved slice, the number of its cluster instance, from 0.
-        round: For an interleaved slice, the number of its round, from 0.
+        instance: When systems are measured alternately, how many times the cluster had been recreated.
+        round: When systems are measured alternately, the number of the round, from 0.
     """
 
     system: str
@@ -136,7 +136,7 @@ class Series:
 
     @property
     def _answered(self) -> Sequence[Measurement]:
-        """Return the rounds that have a CPU time per operation. A stall can leave a slice without operations."""
+        """Return the rounds that completed operations, or all if none did. The others have no CPU cost per op."""
         return [each for each in self.rounds if each.operations] or self.rounds
 
     @cached_property

@@ -66,7 +66,7 @@ class ReplyLog:
         self._backlog = backlog
 
     def turn(self, now: float) -> bool:
-        """Open or close the measurement window if it is due. Return True once the result has been printed."""
+        """Start or end the measurement window if its time has come. Return True once the result has been printed."""
         if self._is_open and now >= self._began + self._plan.seconds:
             self.close(now)
             return True
@@ -75,25 +75,25 @@ class ReplyLog:
         return False
 
     def open(self, now: float) -> None:
-        """Begin the measured window."""
+        """Start recording replies, and tell the parent process that the measurement has begun."""
         self._is_open = True
         self._began = now
         emit({"event": "began"})
 
     def close(self, now: float) -> None:
-        """End the measured window and report."""
+        """End the measurement and print its result for the parent process."""
         self.end(now)
         self.report()
 
     def end(self, now: float) -> None:
-        """End the measured window."""
+        """Stop recording replies, count unsent operations as errors, and tell the parent process."""
         self._is_open = False
         self._ended = now
         self._errors += self._backlog()
         emit({"event": "ended"})
 
     def report(self) -> None:
-        """Print the result of the window that has ended."""
+        """Print the finished measurement's result as a JSON line for the parent process."""
         emit({"event": "result", **self._result()})
 
     def _result(self) -> dict[str, Any]:

@@ -1,9 +1,10 @@
-"""Drives a load generator that stays connected and runs one short slice of load on request.
+"""Drive a load generator that stays connected and runs one short burst of load (a slice) on request.
 
-Every generator supports this with ``--slices``. It connects, holds its callers back and prints ``{"event": "ready"}``.
-It then reads lines of the form ``RAMP_S SECONDS`` from stdin. For each line it releases the callers, waits ``RAMP_S``,
-and measures a window of ``SECONDS`` with the events of ``window``. It then holds the callers back again, waits for the
-operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation since the release.
+Every generator supports this with ``--slices``. It connects, pauses its callers and prints ``{"event": "ready"}``. It
+then reads lines of the form ``RAMP_S SECONDS`` from stdin. For each line it starts the callers, waits ``RAMP_S``, and
+measures for ``SECONDS``, printing the events described in ``bench.load.window``. It then pauses the callers, waits for
+the operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation of the slice,
+including the unmeasured ones.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class GeneratorCommand:
 
 @attrs.define(kw_only=True)
 class SliceRunner:
-    """A running load generator. ``open_slice_runner`` creates it."""
+    """A handle on a load generator process that runs short bursts of load on request. See ``open_slice_runner``."""
 
     _child: Child
     _plan: LoadPlan
@@ -60,9 +61,10 @@ class SliceRunner:
     _is_single_threaded: bool
 
     async def run(self, *, ramp_s: float, seconds: float) -> Measurement:
-        """Run one slice, and wait until the cluster has finished the work that the slice caused.
+        """Measure one short burst of load, and wait until the cluster has finished the background work that it caused.
 
-        The CPU time covers the ramp-up, the window and that wait. It is scaled to the operations of the window.
+        CPU time is sampled over the ramp-up, the measured period and that wait. It is then scaled by the share of
+        operations that fell in the measured period.
 
         Raises:
             ChildFailed: The generator ended or did not answer in time.
@@ -91,7 +93,7 @@ class SliceRunner:
         )
 
     async def read_until_ready(self, expected_s: float) -> dict[str, dict[str, Any]]:
-        """Return the generator's events by name, up to its next ``ready``. Raises ``ChildFailed``."""
+        """Read the generator's JSON events until ``ready`` and return them by name. Raises ``ChildFailed``."""
         events = {}
         while "ready" not in events:
             event = json.loads(await self._child.read_line(expected_s + STARTING_S_MAX))
@@ -106,7 +108,10 @@ class SliceRunner:
 async def open_slice_runner(
     command: GeneratorCommand, plan: LoadPlan, *, system: str, servers: Mapping[str, int]
 ) -> AsyncIterator[SliceRunner]:
-    """Start a generator and wait until it is ready. It ends with the block. Raises ``ChildFailed``."""
+    """Start a load generator, wait until it is ready, and kill it when the ``async with`` block exits.
+
+    Raises ``ChildFailed`` if the generator does not start.
+    """
     words = [*command.words, "--slices"]
     with started(words, log_path=command.log_path, has_pipes=True, environment=command.environment) as child:
         runner = SliceRunner(

@@ -92,7 +92,10 @@ def caller(client: replog.Client, plan: LoadPlan, number: int) -> Call:
 
 @functools.cache
 def _drawn(plan: LoadPlan, of: Callable[[LoadPlan], list[bytes]]) -> Iterator[bytes]:
-    """Cycle through a random sample of ``of(plan)``. It is drawn in advance, since a draw costs a tenth of a call."""
+    """Cycle through a random sample of the payloads that ``of(plan)`` returns.
+
+    The sample is drawn in advance, since a random choice per operation would add a tenth to the cost of a client call.
+    """
     return itertools.cycle(random.Random(0).choices(of(plan), k=_DRAWN))
 
 
@@ -128,8 +131,7 @@ def orders(count: int) -> Iterator[bytes]:
     """Return ``count`` encoded orders for filling a shop.
 
     Their payment deadline is one year. Otherwise all orders in a cached shop would be overdue in the next run, and each
-    new
-    order would also have to expire some of them.
+    new order would also have to expire some of them.
     """
     return itertools.islice(_orders(random.Random(0), "fill", pay_within_ms=_YEAR_MS), count)
 

@@ -46,7 +46,7 @@ Commit = Callable[[int], Callable[[], None]]
 
 @contextmanager
 def opened_log(folder: Path) -> Iterator[JournaledLogStore]:
-    """Open a newly formatted log store with the journal disabled, so that it is comparable to plain LMDB."""
+    """Open a new log store with its write-ahead journal disabled, so that it is comparable to plain LMDB."""
     node = NodeId(1)
     format_directory(folder, node=node, cluster=bytes(16), membership=Membership(version=1, voters=(node,)))
     directory = open_directory(folder)
@@ -90,8 +90,7 @@ def plain_commits(folder: Path, *, is_joined: bool) -> Iterator[Commit]:
     """Yield a ``Commit`` function that appends the same records to plain LMDB, without checksums or log metadata.
 
     With ``is_joined``, one ``putmulti`` call writes all records, which is the fastest way. Otherwise each record gets
-    its
-    own ``put`` call, as in most programs.
+    its own ``put`` call, as in most programs.
     """
     folder.mkdir()
     env = lmdb.open(str(folder), map_size=_MAP_BYTES, sync=True, metasync=True, writemap=False)

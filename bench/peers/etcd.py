@@ -75,8 +75,7 @@ class EtcdCluster(Cluster):
         """Measure with clients connected to the leader, or to the followers if ``during`` will fail the leader.
 
         Connecting to the leader saves etcd a network hop. In a failover trial, a client of a hung leader would wait for
-        its own
-        deadline, since its keepalive takes at least ten seconds. That would hide the cluster's failover time.
+        its own deadline, since its keepalive takes at least ten seconds. That would hide the cluster's failover time.
         """
         leader = await self.leader()
         targets = [member for member in self._members if (member.name == leader) != bool(during)]

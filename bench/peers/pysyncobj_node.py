@@ -89,7 +89,7 @@ class Load:
         return on_answer
 
     def turn(self, now: float) -> bool:
-        """Restart failed callers and advance the measurement window. Return True once the result has been printed."""
+        """Restart failed callers and start or end the measurement if due. Return True once it is reported."""
         due = sum(at <= now for at in self._failed)
         del self._failed[:due]
         for _ in range(due):

@@ -16,7 +16,7 @@ _INTERVAL = f"{CONFIDENCE * 100:.0f} % INTERVAL"
 
 
 def print_ratios(title: str, headings: Sequence[str], rows: Sequence[RatioRow]) -> None:
-    """Print one line for each ratio. ``headings`` belong to the cells that name a comparison."""
+    """Print a table of ratios with confidence intervals. ``headings`` label the columns that identify a comparison."""
     table = new_table(*headings, "METRIC", "RATIO", _INTERVAL, "DIFFERS FROM 1?", right=["RATIO"], title=title)
     for names, ratios in rows:
         for index, (metric, ratio) in enumerate(ratios.items()):
@@ -29,7 +29,7 @@ def print_ratios(title: str, headings: Sequence[str], rows: Sequence[RatioRow]) 
 
 
 def describe(ratio: Ratio) -> str:
-    """Say whether the ratio differs from 1. If it does not, say how large a difference could still be hidden."""
+    """Say whether the ratio differs significantly from 1, or else how large an undetected difference could be."""
     if ratio.interval is None:
         return "unknown: needs 2 instances"
     if ratio.verdict == "inconclusive":
@@ -39,7 +39,7 @@ def describe(ratio: Ratio) -> str:
 
 
 def print_background(cores: Mapping[str, float]) -> None:
-    """Print how much CPU each cluster took from the slices of the others."""
+    """Print how much CPU each idle cluster used while the other clusters were being measured."""
     if cores:
         shares = ", ".join(f"{name} {share * 100:.1f} %" for name, share in sorted(cores.items()))
         print_line(f"Share of a core used during the others' slices: {shares}.")

@@ -45,8 +45,7 @@ def result_file(
     """Write a result file, run the ``with`` block that prints the tables, then print the file's path.
 
     The two outputs are independent: the tables are printed even if the disk is full, and the file is written even if
-    stdout
-    is closed (``| head``).
+    stdout is closed (``| head``).
 
     Args:
         command: The name of the benchmark.

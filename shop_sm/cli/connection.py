@@ -70,7 +70,7 @@ class LogReplica:
 async def all_replicas(endpoints: Sequence[str], timeout_s: float) -> tuple[list[LogReplica], dict[str, str]]:
     """Discover all members through ``endpoints``. Return the reachable ones, and an error by address for the others.
 
-    Witnesses are omitted, because they have no state. Raises ``Unavailable`` if no node responds.
+    Witnesses (voters that run no state machine) are omitted. Raises ``Unavailable`` if no node responds.
     """
     from replog.client import ask_cluster
 

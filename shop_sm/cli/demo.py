@@ -4,8 +4,8 @@ The command exits with code 0 only if every replica has the exact totals and all
 The reported gap is the failover time that a client sees: the longest time without an acknowledged order around a kill.
 
 Before each kill, the load pauses until the previously killed replica is back, so that every kill hits a complete
-cluster
-under load. At 5,000 orders per second the load would otherwise finish first. Rates and gaps exclude these pauses.
+cluster under load. At 5,000 orders per second the load would otherwise finish first. Rates and gaps exclude these
+pauses.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class Outcome:
         return max(self.gaps_ms, default=None)
 
     def fields(self) -> dict[str, object]:
-        """Return the JSON report. Each total is the minimum over all replicas, so it reflects the worst one."""
+        """Return the demo's JSON report. Each sales total is the minimum over all replicas, so a lost order shows."""
         totals = [one.totals for one in self.summaries]
         return {
             "ok": self.is_right,

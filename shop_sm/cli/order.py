@@ -51,8 +51,7 @@ async def refund(
     """Record all refunds due for ``references``, or for a fully cancelled order. A partial amount records nothing.
 
     ``sent`` is the refunded amount. It may be None if the order has no partial cancellations or returns, because only
-    the
-    total can be owed then.
+    the total can be owed then.
 
     Raises:
         ConfigError: The amount or the references are missing or wrong; see ``check_refund``.
@@ -101,7 +100,10 @@ def refunds_of(order: OrderAnswer, references: Sequence[str]) -> list[LinesRefun
 
 
 def last_refund(order: OrderAnswer, refunds: Sequence[LinesRefunded], sent: str) -> SingleResult:
-    """Return the last refund's result for a repeated command. Raises ``Refused`` unless its amount was ``sent``."""
+    """Return the result of the most recent refund again, so that repeating ``shop order refund`` succeeds.
+
+    Raises ``Refused`` if nothing was ever refunded, or if that refund's amount differs from ``sent``.
+    """
     at_ms = max((one.at_ms for one in refunds), default=0)
     value_minor = sum(one.value_minor for one in refunds if one.at_ms == at_ms)
     if not at_ms:
@@ -379,7 +381,10 @@ def show_order(
 
 
 def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
-    """Yield an order's history and price breakdown as (label, value) pairs. A SKU may equal another label."""
+    """Yield an order's history and price breakdown as (label, value) pairs for display.
+
+    The result is not a dict, because a SKU is used as a label and may equal another label, such as ``total``.
+    """
     yield from history_fields(order).items()
     money = partial(format_money, currency=order.currency)
     for line, units in order.lines_left:

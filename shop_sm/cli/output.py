@@ -154,7 +154,7 @@ def day_text(day: int) -> str:
 
 
 def time_text(at_ms: int) -> str:
-    """Format a log time in UTC. Return a dash for 0, which means that the step has not happened."""
+    """Format a timestamp from the replicated log in UTC. Return a dash for 0, which means "has not happened yet"."""
     if at_ms == 0:
         return "-"
     if at_ms > LAST_MS:

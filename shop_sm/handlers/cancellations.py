@@ -67,11 +67,12 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
 
 
 def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
-    """Return whether one of ``command`` and ``done`` is a cancellation and the other a return.
+    """Detect a reference that is reused between a partial cancellation and a return, which must not count as a retry.
 
-    A customer and a merchant may pick the same reference. The kind of ``done`` follows from its timestamp, except in
-    the
-    millisecond in which the order was shipped. In that case both are treated as the same kind.
+    Return True if one of ``command`` and the stored entry ``done`` is a cancellation and the other a return. This
+    happens when a customer and a merchant pick the same reference. ``done`` is a cancellation if it predates shipping
+    and a return if it follows it. An entry from the very millisecond of shipping is treated as the same kind as
+    ``command``.
     """
     if not command.tells_kinds:
         return False

@@ -1,8 +1,9 @@
-"""Expire unpaid orders by log time and return their goods to stock.
+"""Expire unpaid orders at their payment deadline and return their goods to stock.
 
-Log time advances only with commands, so expiry runs before each command. It closes at most
-``EXPIRED_PER_COMMAND_MAX`` orders, earliest deadline first. ``CommandContext.next_due`` is a lower bound on all
-deadlines: placing an order lowers it, and expiry raises it. It is nearly always in the future, so no scan is needed.
+Deadlines use log time, the timestamp replicated with each command. It advances only with commands, so expiry runs
+before each command. It closes at most ``EXPIRED_PER_COMMAND_MAX`` orders, earliest deadline first.
+``CommandContext.next_due`` is a lower bound on all deadlines: placing an order lowers it, and expiry raises it. It is
+nearly always in the future, so no scan is needed.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ from .expiry import expire_orders
 
 
 def apply_old_command(state: State, payload: bytes, time_ms: int) -> None:
-    """Write what the first release wrote for this command."""
+    """Apply a command logged by the first release under that release's rules, so that replay gives the same state."""
     try:
         command = decode_command(payload)
     except (msgspec.DecodeError, UnicodeDecodeError):

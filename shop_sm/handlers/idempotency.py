@@ -49,7 +49,10 @@ def run_once(
 
 
 def delete_expired_replies(state: State, context: CommandContext) -> None:
-    """Delete the oldest expired replies. Each new reply deletes up to two, so expired ones never accumulate."""
+    """Delete the oldest cached replies whose idempotency keys have expired.
+
+    Caching one new reply deletes up to two expired ones, so they never accumulate.
+    """
     now = keys.due(context.now_ms)
     over: list[bytes] = []
     next_forgotten = keys.NEVER_DUE

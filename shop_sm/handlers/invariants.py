@@ -33,13 +33,17 @@ MODULUS = 2**61 - 1
 
 
 class Books(Protocol):
-    """The accounts to which an audit posts amounts. ``account`` is the kind; ``name`` is one account of that kind."""
+    """The double-entry ledger of the invariant check: records post amounts to accounts, which must each sum to zero.
+
+    ``account`` is the kind of account, such as reserved stock. ``name`` selects one account of that kind, such as a
+    SKU.
+    """
 
     def book(self, account: str, name: bytes, amount: int) -> None: ...
 
 
 class ExactBooks:
-    """Audit accounts with a separate balance for each account name."""
+    """A double-entry ledger with one balance per account, so that the invariant check can name an unbalanced one."""
 
     def __init__(self) -> None:
         self.accounts: dict[tuple[str, bytes], int] = {}
@@ -54,7 +58,11 @@ class ExactBooks:
 
 
 class FoldedBooks:
-    """Audit accounts with one checksum-weighted balance for each kind of account."""
+    """A compact double-entry ledger for the paged invariant check, with one balance for each kind of account.
+
+    Each amount is multiplied by a checksum of its account's name, so that errors in different accounts do not cancel
+    out.
+    """
 
     def __init__(self) -> None:
         self.balances: dict[str, int] = {}

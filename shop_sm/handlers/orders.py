@@ -95,7 +95,7 @@ def place_order(state: State, command: PlaceOrder, context: CommandContext) -> S
 
 
 def new_order(command: PlaceOrder, basket: Basket, context: CommandContext) -> Order:
-    """Build an order record in memory. ``enter_order`` assigns its position and writes it."""
+    """Build an order record in memory. ``enter_order`` later gives it a sequence number and stores it."""
     return Order(
         b"",
         command.customer,
@@ -202,7 +202,7 @@ def repeat_order(command: PlaceOrder, order: Order) -> SingleResult:
 
 
 def order_placed(order_id: str, order: Order) -> OrderPlaced:
-    """Rebuild the result of placing the order, ignoring later cancellations."""
+    """Rebuild the order's original ``OrderPlaced`` result from its record, ignoring later cancellations."""
     return OrderPlaced(
         order_id,
         ordered_minor(order),
@@ -248,7 +248,10 @@ def pay_order(state: State, command: PayOrder, context: CommandContext) -> Singl
 
 
 def try_payment(state: State, command: TryPayment) -> SingleResult:
-    """Record a payment attempt. The order must be ``PLACED``; otherwise the authorisation would never be released."""
+    """Record that a card may be authorised for an order, so that an unused hold on the card can be released later.
+
+    Only an unpaid (``PLACED``) order accepts this, because holds are released when an order leaves that status.
+    """
     if not is_identifier(command.reference):
         return identifier_refusal("reference")
     order = find_order(state, command.order)

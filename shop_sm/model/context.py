@@ -1,4 +1,4 @@
-"""The context of one command: log time, the next deadlines and the next event number.
+"""The context of one command: its replicated timestamp (log time), the next deadlines and the next event number.
 
 Every command needs these values and state reads are expensive. They are therefore read once before the command,
 passed to its handlers, and written back afterwards if they changed.
@@ -49,7 +49,7 @@ class CommandContext(msgspec.Struct, gc=False):
 
 
 def load_context(state: StateView, time_ms: int) -> CommandContext:
-    """Load the command context from the state, clamping log time to the range that keys can encode."""
+    """Load the values that all command handlers share, clamping the command's timestamp to what keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
     size = keys.DUE_BYTES
     return CommandContext(

@@ -85,7 +85,7 @@ def split_day_key(key: bytes) -> tuple[int, str]:
 
 
 def due(at_ms: int) -> bytes:
-    """Encode a log time as big-endian bytes, so that keys sort by time."""
+    """Encode a deadline in milliseconds as big-endian bytes, so that keys sort by time."""
     return at_ms.to_bytes(DUE_BYTES, "big")
 
 
@@ -109,7 +109,7 @@ def event(number: int) -> bytes:
 
 
 def orders_at(status: int) -> bytes:
-    """Return the key prefix of the order index for a status other than ``PLACED``."""
+    """Return the key prefix of the index of orders with a status. ``PLACED`` orders have a separate deadline index."""
     return STATUS_ORDER + bytes((status,))
 
 

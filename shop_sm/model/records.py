@@ -127,19 +127,25 @@ class LargeOrder(ChargedOrder, array_like=True, gc=False, tag=3):
 
 
 class NamedOrder(LargeOrder, array_like=True, gc=False, tag=4):
-    """An order that stores its products' ``names``. ``free_from_minor`` is 0 unless it got free shipping."""
+    """The version of the order record that adds the product ``names`` at order time, so that renames do not affect it.
+
+    The inherited free shipping threshold, ``free_from_minor``, is 0 unless the order got free shipping.
+    """
 
     names: list[str] = []
 
 
 class TriedOrder(NamedOrder, array_like=True, gc=False, tag=5):
-    """An order with the references of its payment attempts in ``tried``. ``names`` is empty for older orders."""
+    """The version of the order record that adds ``tried``, the payment references of its card attempts.
+
+    The inherited list of product ``names`` is empty for older orders.
+    """
 
     tried: list[str] = []
 
 
 class Login(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """A customer's credentials. Each session token contains ``epoch``, so incrementing it revokes all sessions."""
+    """A customer's credentials. Session tokens carry the counter ``epoch``, so incrementing it revokes them all."""
 
     password_hash: str
     is_merchant: bool

@@ -151,9 +151,10 @@ class Import:
             yield AdjustStock(self.sku(price), pieces[price], self.name)
 
     def restock(self, booked: AdjustmentDiffers, pieces: int) -> AdjustStock | None:
-        """Return the adjustment that tops up an earlier import's stock to ``pieces``, or None if none is needed.
+        """Return the stock adjustment that raises a product's imported units to ``pieces``, or None if it has enough.
 
-        The adjustment's reference includes the units booked before it, so it is never applied twice.
+        This is needed when the file has grown since an earlier import. The adjustment's reference (its idempotency key)
+        includes the number of units imported so far, so it is never applied twice.
         """
         before = booked.reference.removeprefix(self.name).removeprefix("-")
         there = int(before or 0) + booked.delta
@@ -165,7 +166,7 @@ class Import:
             yield RegisterCustomer(customer_id(customer), f"CDNOW customer {customer}")
 
     def order(self, purchase: Purchase) -> Batch:
-        """Return a batch that places and pays an order in one log entry, so an interruption leaves none unpaid."""
+        """Return a batch that places and pays an order in one log entry, so no imported order stays unpaid."""
         order_id = self.order_id(purchase)
         lines = [Wanted(self.sku(price), quantity) for price, quantity in split_price(purchase)]
         return Batch(

@@ -120,12 +120,11 @@ class Loader:
             commands = [one for one in more if one is not None]
 
     async def first_to_send(self) -> int:
-        """Return the index of the first order that may not be loaded yet.
+        """Return the index of the order at which an interrupted import resumes.
 
-        Binary search finds a missing order whose predecessor exists. Any other missing order is less than one window
-        before
-        that predecessor. Raises ``ConfigError`` if the orders to be skipped came from a different file with the same
-        name.
+        Binary search finds a missing order whose predecessor exists. At most ``WINDOW`` orders were in flight, so any
+        other missing order is fewer than ``WINDOW`` lines before that predecessor. Raises ``ConfigError`` if the orders
+        to be skipped came from a different file with the same name.
         """
         purchases = self._import.purchases
         low, high = 0, len(purchases)

@@ -1,9 +1,9 @@
 """Audit each replica of a running cluster, and compare the replicas that have applied the same slot.
 
 Each replica is scanned page by page with stale reads, so the audit blocks nothing and puts no extra load on the leader.
-Checks of single records stay valid during concurrent writes. Account balances are valid only if all pages came from
-the same state, so a scan is repeated if the replica applied a command meanwhile. If the cluster is never idle for long
-enough, the balances are left unchecked and are not reported as violations.
+Checks of single records stay valid during concurrent writes. Cross-record sums (the double-entry balances) are valid
+only if all pages came from the same state, so a scan is repeated if the replica applied a command meanwhile. If the
+cluster is never idle for long enough, the balances are left unchecked and are not reported as violations.
 """
 
 from __future__ import annotations

@@ -149,9 +149,10 @@ def web_app(service: Service, feed: Feed, *, is_https: bool) -> Starlette:
 
 
 def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
-    """Build the fast-path endpoints that bypass the router and behave like their routes in ``web_app``.
+    """Build fast-path ASGI endpoints that bypass Starlette's router but behave like the same routes in ``web_app``.
 
-    Public operations are excluded. They need the proxy middleware, because logins are rate limited by client address.
+    Operations that need no login are excluded. They need the proxy middleware, because login attempts are rate limited
+    by client address.
     """
     return {
         (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), internal_error)

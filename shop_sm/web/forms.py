@@ -37,7 +37,10 @@ def parse_hidden(text: str) -> int:
 
 
 def parse_seen(form: Mapping[str, str], name: str) -> int:
-    """Parse a hidden field for a conflict check. Return -1 (no check) if a page of the previous release omitted it."""
+    """Parse a hidden field holding the value that the user saw, which is used to detect a concurrent change.
+
+    Return -1, which skips that check, if the form was rendered by the previous release and lacks the field.
+    """
     return parse_hidden(form[name]) if name in form else -1
 
 

@@ -46,7 +46,7 @@ def _caption(result: Result) -> str:
 
 
 def _lines(result: Result) -> list[Line]:
-    """Return one line per system. replog gets one for its most connections, and one for a single connection."""
+    """Return the curves to plot: one per system, but two for replog (its most connections, and one connection)."""
     rows = result["summaries"]
     systems = dict.fromkeys(row["system"] for row in rows)
     lines: list[Line] = []
@@ -65,7 +65,10 @@ def _lines(result: Result) -> list[Line]:
 
 
 def _points(rows: Sequence[dict[str, Any]], line: Line) -> list[dict[str, Any]]:
-    """Return the summary rows on a line. The one-caller row belongs to every line of its replog variant."""
+    """Return the result rows to plot on one curve, sorted by concurrency.
+
+    A run with one caller can use only one connection, so its row appears on every curve of that replog variant.
+    """
     system, connections, _title = line
     mine = [row for row in rows if row["system"] == system and row["ops_per_s"]]
     if connections > 1:
@@ -178,7 +181,7 @@ def _nines(percent: float) -> float:
 
 
 def _usual_clients(result: Result) -> int:
-    """Return 256 if that concurrency was measured, otherwise the nearest one among those with the most rows."""
+    """Choose the concurrency to chart: 256 if measured, else the closest to 256 among those with the most results."""
     counts = Counter(int(row["clients"]) for row in result["summaries"])
     most = max(counts.values())
     return min((each for each in counts if counts[each] == most or each == 256), key=lambda each: abs(each - 256))
@@ -227,7 +230,10 @@ def _draw_bar(axes: Axes, height: int, line: Line, row: dict[str, Any], theme: T
 
 
 def bar_parts(row: dict[str, Any]) -> list[tuple[float, float]]:
-    """Return the width and opacity of each segment of a CPU bar, scaled because medians do not add up to the total."""
+    """Return the width and opacity of each segment of a stacked bar that shows CPU time per process.
+
+    The segments are scaled to the bar's total, because medians of the parts do not add up to the median of the total.
+    """
     parts = [*((float(each), 1.0) for each in row["server_cpu_us_per_op"]), (float(row["client_cpu_us_per_op"]), 0.4)]
     scale = row["cpu_us_per_op"] / (sum(width for width, _ in parts) or 1.0)
     return [(width * scale, alpha) for width, alpha in parts]

@@ -98,7 +98,7 @@ def _typical(found: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _width_s(facts: Sequence[dict[str, Any]], kind: str) -> float:
-    """Return the end of the time axis for a fault: the longest median gap of any system, plus a margin."""
+    """Return the end of a failover chart's time axis: the longest median outage of any system, plus a margin."""
     gaps = [_typical(_of(facts, system, kind))["gap_ms"] for system in {f["system"] for f in facts}
             if _of(facts, system, kind)]  # fmt: skip
     return float(max(gaps)) / 1e3 + _AFTER_S

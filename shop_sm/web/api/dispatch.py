@@ -94,7 +94,7 @@ class Call:
 
         Args:
             command: The command to submit.
-            instance: The URL at which the client can check the outcome.
+            instance: The URL at which the client can check the outcome, for the RFC 9457 field of that name.
             raises_refusal: If false, return a refusal instead of raising it.
         """
         wrapped = Once(self.customer, self.key, self.request, command) if self.key else command
@@ -109,7 +109,10 @@ class Call:
         return result
 
     def failed(self, error: ReplogError, instance: str = "") -> Problem:
-        """Convert a replog error to a ``Problem``, allowing for changes that this request has already made."""
+        """Convert a replog error to an HTTP error (``Problem``).
+
+        If this request has already changed something, the error reports an unknown outcome, never "not applied".
+        """
         if self.done:
             return failed(OutcomeUnknown(str(error)), self.done[-1])
         if self.is_once and not self.key:
@@ -218,7 +221,7 @@ class Endpoint:
 
 
 def key_of(headers: dict[bytes, bytes]) -> str:
-    """Return the Idempotency-Key header, if sent. Raises ``Problem`` 400 if it is empty and so protects nothing."""
+    """Return the Idempotency-Key header, if sent. Raises ``Problem`` 400 if the header is present but empty."""
     sent = headers.get(b"idempotency-key")
     key = (sent or b"").decode("latin-1").strip('" ')
     if sent is not None and not key:

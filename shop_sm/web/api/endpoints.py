@@ -111,10 +111,10 @@ async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
 
 
 async def seen_revision(call: Call, sku: str) -> int | None:
-    """Return the product revision that the request's preconditions require: 0 for "must not exist", None for any.
+    """Return the product revision required by If-Match or If-None-Match: 0 for "must not exist", None for any.
 
-    Only the revision part of the ETag is compared. Sales change the other part, but do not conflict with a merchant's
-    edit.
+    The ETag covers the product's revision and its stock, but only the revision is compared. Sales change the stock, and
+    they do not conflict with a merchant's edit.
     """
     if call.headers.get(b"if-none-match", b"").strip() == b"*":
         return 0
@@ -202,7 +202,7 @@ async def place_order(call: Call, new: schemas.NewOrder) -> Reply:
 
 
 def order_id(drawn: bytes) -> str:
-    """Build an order ID such as ``251218-7KQ2M9XAPN``. The date prefix keeps the store's pages dense."""
+    """Build an order ID such as ``251218-7KQ2M9XAPN``. The date prefix makes IDs ascend, which packs B-tree pages."""
     number = int.from_bytes(drawn[:7], "big") >> 6
     letters = "".join([PAIRS[number >> shift & 1023] for shift in (40, 30, 20, 10, 0)])
     return f"{time.strftime('%y%m%d', time.gmtime())}-{letters}"

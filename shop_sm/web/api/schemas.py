@@ -258,8 +258,7 @@ class NewCancellation(msgspec.Struct, forbid_unknown_fields=True):
     """A request to cancel an order. Pass ``lines`` and ``reference`` to cancel a part, or neither to cancel everything.
 
     Each ``reference`` is applied only once. Passing only one field is refused: missing lines would cancel the whole
-    order,
-    and a default reference would make a second partial cancellation look like a retry.
+    order, and a default reference would make a second partial cancellation look like a retry.
     """
 
     lines: Annotated[list[WantedLine], msgspec.Meta(min_length=1, max_length=LINES_MAX)] | None = None

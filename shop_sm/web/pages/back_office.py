@@ -93,7 +93,10 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
 
 
 async def running_low(view: View, after: str) -> answers.ProductsPage:
-    """Collect a page of low-stock products. One query may find none, so repeat it for up to ``SEARCHED_S``."""
+    """Collect a page of low-stock products for the dashboard.
+
+    Each query scans only part of the catalogue and may find none, so keep querying for up to ``SEARCHED_S`` seconds.
+    """
     until_s = anyio.current_time() + SEARCHED_S
     found: list[answers.ProductAnswer] = []
     while True:
@@ -132,7 +135,7 @@ async def last_days(view: View, currency: str) -> list[tuple[int, int]]:
 
 
 async def advance(view: View) -> Response:
-    """Mark an order as shipped or delivered, idempotently. Refuse to ship if it was cancelled during packing."""
+    """Mark an order as shipped or delivered, idempotently. Refuse to ship if its item count changed during packing."""
     order = view.parameter("order")
     step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if "ship" in view.form else DeliverOrder(order)
     refusal = refusal_of(step, await view.run(step))

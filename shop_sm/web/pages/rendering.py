@@ -159,7 +159,7 @@ class View:
             raise failed(error) from None
 
     async def run_batch(self, batch: Sequence[SingleCommand]) -> list[SingleResult]:
-        """Run commands like ``run``, but in one log entry, so that a failure cannot leave a form half applied."""
+        """Run several commands in one log entry and return their results, so that a form is never half applied."""
         try:
             return await self.service.shop.run_batch(batch, within_s=WITHIN_S) if batch else []
         except ReplogError as error:
@@ -204,7 +204,10 @@ class View:
         return await self.ask(queries.CartQuery("", lines), answers.CartAnswer, consistency="stale")
 
     async def products(self, skus: set[str]) -> dict[str, answers.ProductAnswer]:
-        """Fetch products by SKU in bulk with cart queries, since a page can show 50 orders of 100 lines each."""
+        """Fetch many products by SKU with few reads, since a page can show 50 orders of 100 lines each.
+
+        The cart pricing query serves as the bulk lookup, because it returns the product of every line passed to it.
+        """
         found: dict[str, answers.ProductAnswer] = {}
         wanted = [Wanted(sku, 1) for sku in sorted(skus)]
         for start in range(0, len(wanted), LINES_MAX):
@@ -288,8 +291,7 @@ def error_page(
     """Render an error page that explains the failure, its effect on any payment, and what to do next.
 
     After a temporary failure, a GET page reloads itself. A failed form is embedded with its original IDs, so that a
-    retry
-    is not applied twice. Forms with a password or card number are never embedded; the user enters them again.
+    retry is not applied twice. Forms with a password or card number are never embedded; the user enters them again.
     """
     template = ENVIRONMENT.get_template("problem.html")
     is_retried = problem.status == 503 and request.method == "GET"

@@ -68,10 +68,11 @@ async def catalogue(view: View) -> Response:
 
 
 async def whole_families(view: View, products: Variants, begin: str, end: str) -> list[Variants]:
-    """Group products into families of variants. A family appears in full on the page that has its first variant.
+    """Group a catalogue page's products into families of variants, such as ``mug~blue`` and ``mug~red``.
 
-    ``begin`` and ``end`` are the SKUs after which this page and the next one start. A family can cross such a boundary
-    only if that SKU starts with the family's name, because ``~`` sorts after every other SKU character.
+    A family that spans two pages appears in full on the page that has its first variant. ``begin`` and ``end`` are the
+    SKUs after which this page and the next one start. A family can cross such a boundary only if that SKU starts with
+    the family's name, because ``~`` sorts after every other SKU character.
     """
     families: dict[str, Variants] = {}
     for product in products:
@@ -145,7 +146,10 @@ async def merge_guest_cart(view: View, customer: str) -> list[Wanted]:
 
 
 async def change_cart(view: View) -> Response:
-    """Apply the form's ``quantity:SKU`` fields. If the form has a revision, the cart must still be at it."""
+    """Set cart quantities from the form's ``quantity:SKU`` fields.
+
+    If the form carries the cart's revision, the update is refused if the cart has changed since then.
+    """
     wanted = {}
     for name, value in view.form.items():
         kind, _, sku = name.partition(":")
@@ -300,7 +304,10 @@ async def own_order(view: View) -> answers.OrderAnswer:
 
 
 async def show_order(view: View, status: int = 200, trouble: str = "", attempt: str = FIRST_ATTEMPT) -> Response:
-    """Render an order's page. ``attempt`` identifies the next payment; it changes only after a definite failure."""
+    """Render an order's page.
+
+    ``attempt`` is the idempotency ID in the page's payment form. It changes only after a payment has definitely failed.
+    """
     order = await own_order(view)
     if PLACED_BEFORE in view.request.query_params:
         trouble = (

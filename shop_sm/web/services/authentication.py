@@ -1,8 +1,8 @@
 """Authentication: sign-up, login, and signed session tokens that every web process accepts.
 
-A token contains the customer ID and the login epoch at which it was issued. The current epoch is in the replicated
-state, and each process rechecks it every few seconds, which bounds the delay of a global logout. Passwords are hashed
-in worker threads, a few at a time.
+A token contains the customer ID and the customer's login epoch, a counter that is incremented to revoke all sessions.
+The current epoch is in the replicated state, and each process rechecks it every few seconds, which bounds the delay of
+a global logout. Passwords are hashed in worker threads, a few at a time.
 """
 
 from __future__ import annotations

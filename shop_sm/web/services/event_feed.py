@@ -45,9 +45,10 @@ SETTLED = {"order.paid", "order.refund_due", "order.reduced", "order.cancelled",
 
 
 async def expire_forever(shop: RetryingShop) -> None:
-    """Expire overdue orders periodically, until cancelled.
+    """Expire overdue unpaid orders periodically, until cancelled.
 
-    Log time advances only with commands, so in an idle shop an unpaid order would otherwise reserve its stock forever.
+    The state machine's clock advances only with commands, so in an idle shop an unpaid order would otherwise reserve
+    its stock forever.
     """
     while True:
         is_more = False
@@ -87,7 +88,7 @@ class Feed:
                     await anyio.sleep(FEED_INTERVAL_S)
 
     async def _retry_forever(self) -> None:
-        """Retry failed settlements in a separate task, so that orders that keep failing do not delay new ones."""
+        """Retry failed captures, releases and refunds in a separate task, so that they do not delay new orders."""
         while True:
             await anyio.sleep(RETRY_INTERVAL_S)
             self._retrying, self._unsettled = self._unsettled | self._retrying, {}
@@ -95,9 +96,10 @@ class Feed:
             self._retrying = {}
 
     async def _begin(self) -> None:
-        """Enable the change feed and resume after the last event that any process has marked as settled.
+        """Enable the change feed and resume after the last event whose payment work any web process has marked as done.
 
-        If the next event is the oldest retained one, earlier events may have been deleted, so restart from position 0.
+        If the next event is the oldest retained one, unprocessed events may have been deleted, so restart from position
+        0.
         """
         await self._shop.run(OpenFeed(), within_s=WITHIN_S)
         page = await self._shop.ask(EventsQuery(0, 1, MONEY), within_s=WITHIN_S)
@@ -106,7 +108,7 @@ class Feed:
         self.last = self._marked = 0 if begin == page.first else begin - 1
 
     async def _process_next_page(self) -> int:
-        """Process the next page of events and return their count. Failed settlements are queued for retry."""
+        """Process the next page of change feed events and return their count. Queue failed payment calls for retry."""
         page = await self.page(self.last)
         if page.next_event <= self.last:  # the replica lags, or a recreated shop restarted its numbering
             await self._begin()
@@ -127,9 +129,9 @@ class Feed:
         return len(events)
 
     async def _settle_all(self) -> None:
-        """Settle every order that may need a capture or refund. This is the fallback when events have been missed.
+        """Scan for orders that may need a payment capture or refund, and perform it. This recovers from missed events.
 
-        Authorisations for other orders are not released here; the bank drops them after a few days.
+        Unused card authorisations of other orders are not released here; the bank drops them after a few days.
         """
         for status in MAY_OWE:
             cursor = b""
@@ -142,7 +144,10 @@ class Feed:
                     break
 
     async def _settle_some(self, orders: dict[str, int], within_s: float) -> None:
-        """Settle orders concurrently, each with a timeout. ``orders`` maps each ID to its first unsettled event."""
+        """Capture, release or refund the payments of several orders concurrently, each with a timeout.
+
+        ``orders`` maps each order ID to the number of its first change feed event that is not yet handled.
+        """
         at_once = anyio.Semaphore(SETTLED_AT_ONCE)
 
         async def settle(name: str, number: int) -> None:

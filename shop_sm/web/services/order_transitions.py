@@ -20,7 +20,7 @@ REACHED: dict[type[Step], tuple[Status, ...]] = {
 
 
 def refusal_of(step: Step, result: SingleResult) -> Refusal | None:
-    """Return the refusal in ``result``, or None if the order has reached the target status of ``step``."""
+    """Return the refusal in ``result``, or None on success. "Already in that status" counts as success."""
     if not isinstance(result, Refusal) or (
         isinstance(result, TransitionRefused) and result.status in REACHED[type(step)]
     ):

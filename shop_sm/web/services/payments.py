@@ -6,8 +6,8 @@ distinguishable. If a process dies before the capture, ``event_feed`` completes 
 only once.
 
 A released authorisation can never be captured, so its reference must never pay an order. An order refuses an amount
-only
-after a partial cancellation and never costs that much again. Since the reference includes the amount, it is not reused.
+only after a partial cancellation and never costs that much again. Since the reference includes the amount, it is not
+reused.
 """
 
 from __future__ import annotations
@@ -51,8 +51,7 @@ class PaymentProvider(Protocol):
     been authorised. A reference whose card was declined may be retried with another card.
 
     A call may raise ``TimeoutError`` or any provider-specific error, in which case its outcome is unknown. No call is
-    made
-    for an amount of 0.
+    made for an amount of 0.
     """
 
     async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
@@ -168,11 +167,11 @@ def next_attempt(order: OrderAnswer) -> str:
 
 
 def unused_references(order: OrderAnswer) -> set[str]:
-    """Return the references that may hold an authorisation for a paid or closed order but did not pay it.
+    """Return the payment references of a paid or closed order whose card holds went unused and must be released.
 
-    The order does not store its first attempt. That attempt has one possible reference for each total that the order
-    had
-    before payment, because a part may have been cancelled between two clicks.
+    The order stores the reference of every attempt but the first. A reference includes the amount, and a part may have
+    been cancelled between two clicks, so the first attempt has one candidate for each total that the order had before
+    payment.
     """
     amounts_minor = [order.paid_minor]
     for part in reversed(order.cancellations):

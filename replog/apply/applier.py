@@ -188,9 +188,10 @@ class Applier:
         return outcomes
 
     def _run_steps(self, steps: Iterator[bool]) -> bool:
-        """Run steps, each in a fresh interpreter context, until time is up. Return whether the slot is finished.
+        """Apply the current slot in steps until the time slice ends. Return whether the slot is finished.
 
-        On the apply thread, the loop also stops after the step during which the waiting caller was interrupted.
+        Each step runs in an empty ``contextvars`` context. On the apply thread, the loop also stops after the step
+        during which the waiting caller was interrupted.
         """
         is_over: bool | None = False
         while is_over is False and self._failure is None:
@@ -289,7 +290,10 @@ class Applier:
         self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
 
     def _begin_timeline(self, first_batch: bytes, time_ms: int) -> None:
-        """Record the cluster's first batch. After a restore, reset idle timers, as no client could connect."""
+        """Store the hash of the first batch, which identifies a new or restored cluster.
+
+        After a restore, also reset the sessions' idle timers, since no client could connect during the outage.
+        """
         if self.restored is not None:
             self._sessions.resume(time_ms)
         self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch)
@@ -332,7 +336,7 @@ class Applier:
 
     @property
     def digest(self) -> bytes:
-        """The running digest at ``applied_through``."""
+        """The state digest (a hash chain over writes and replies) after the last applied slot."""
         return self._digest.value
 
     def checkpoint(self) -> tuple[Slot, bytes]:

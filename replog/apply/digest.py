@@ -83,7 +83,7 @@ class RunningDigest:
         self._outcomes.append((0, message.session, message.first_sequence, message.first_offset, replies, failed))
 
     def fold(self) -> int:
-        """Hash the writes so far and release them. Return their encoded size in bytes."""
+        """Hash the slot's writes so far into the digest and free their memory. Return their encoded size in bytes."""
         written = bytearray()
         _encode_into((DIGEST_VERSION, self.writes), written)
         self._folded = xxhash.xxh3_128_digest(self._folded + written)

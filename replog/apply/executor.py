@@ -93,7 +93,7 @@ class SlotRun:
         self.is_full |= self.replies_bytes >= SLOT_REPLIES_BYTES_MAX
 
     def fold_writes(self) -> int:
-        """Fold the writes into the digest and count them against the slot's limit. Return their size in bytes."""
+        """Hash the slot's writes into the digest and count them against the slot's limit. Return the byte count."""
         size = self.digest.fold()
         self.written_bytes += size
         self.is_full |= self.written_bytes >= SLOT_WRITES_BYTES_MAX
@@ -149,7 +149,11 @@ class CommandLoop:
         self.enter(Context())
 
     def enter(self, context: Context) -> None:
-        """Switch to the empty ``context``, and replace the state object if a command kept a reference to it."""
+        """Reset what the last command left behind, so that the next command cannot see it.
+
+        This switches to the empty ``contextvars`` context ``context``, and replaces the state object if a command kept
+        a reference to it.
+        """
         self._context = context
         self._limit = 0
         if self._is_state_leaked:
@@ -222,7 +226,7 @@ class CommandLoop:
         return offset - first_offset
 
     def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
-        """Capture the traceback if this node logs the failures of the slot."""
+        """Capture a failed command's traceback for logging, if this node proposed the slot as leader; else None."""
         return capture(error) if self._tracebacks is not None and self._tracebacks.covers(slot) else None
 
     def _fail(

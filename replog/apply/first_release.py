@@ -45,7 +45,7 @@ class _OldCommand(Command, frozen=True, gc=False):
 
 
 class _OldState(StagedState):
-    """The state as the first release offered it: no limits on writes, and an impossible key is merely absent."""
+    """The state API for replaying first-release commands: writes have no limits, and an invalid key reads as absent."""
 
     __slots__ = ()
 
@@ -70,7 +70,7 @@ class _OldState(StagedState):
 
 
 class FirstReleaseReplay:
-    """The phase of one Applier's state, and the first release's rules for sessions and commands.
+    """Applies log entries that replog's first release wrote, by that release's rules for sessions and commands.
 
     Args:
         options: The node's ``[sessions]`` settings. The first release did not record them in the log.
@@ -101,24 +101,28 @@ class FirstReleaseReplay:
         self._sessions.evicts_unused_first = False
 
     def switch_entry(self) -> bytes:
-        """Return the submission that a leader must propose to end the replay; empty if there is no replay."""
+        """Return the log entry that a leader proposes to end the replay of first-release entries, or empty bytes."""
         if self._phase != REPLAYING:
             return b""
         return msgspec.msgpack.encode(msgspec.structs.replace(SessionSettings.of(self._options), key=SWITCH_KEY))
 
     def on_switch_entry(self) -> None:
-        """Switch at the end of this slot. Several leaders may propose the entry; only the first one counts."""
+        """Leave the first release's rules at the end of this slot, because the log entry that says so is being applied.
+
+        Several leaders may propose that entry; only the first one counts.
+        """
         if self._phase != SWITCHED:
             self._is_switch_due = self.is_active = True
 
     def decode(self, data: bytes) -> Commands | CloseSession | None:
-        """Return the old submission that ``data`` holds; None if it holds none, or if the replay has ended."""
+        """Decode a submission of the first release. Return None if ``data`` is not one, or the replay has ended."""
         return None if self._phase == SWITCHED else decode_first_release(data)
 
     def apply(self, submission: Commands | CloseSession, run: SlotRun, time_ms: int) -> Iterator[bool]:
-        """Apply an old submission, with the offsets and the deduplication of the first release.
+        """Apply a submission of the first release, numbering and deduplicating its commands as that release did.
 
-        Yields as ``Applier._steps`` does. No replies are kept: a client of that release cannot connect to ask again.
+        This generator yields True when the time slice has ended, and False when the next command needs a fresh
+        interpreter context. No replies are kept: a client of that release cannot connect to ask again.
         """
         sessions = self._sessions
         if self._phase is None:  # an empty state that replays a migrated log from its first slot
@@ -166,9 +170,10 @@ class FirstReleaseReplay:
         run.offset += 1
 
     def end_slot(self, run: SlotRun) -> Iterator[bool]:
-        """Replace the slot's digest: by none during the replay, and by a hash of all rows at the switch.
+        """Set the state digest after a slot: empty while first-release entries replay, then a hash of all rows.
 
-        Yields as ``Applier._steps`` does, so the node answers heartbeats while it reads a large state.
+        This generator yields when the time slice has ended, so the node answers heartbeats while it reads a large
+        state.
         """
         if not self._is_switch_due:
             run.digest.restart(b"")

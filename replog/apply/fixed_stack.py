@@ -178,7 +178,7 @@ def _here(work: Callable[[], _T]) -> _T:
 
 
 def call_in_thread(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:
-    """Run ``call_with_moved_limit`` on the dedicated apply thread."""
+    """Call a function on the dedicated apply thread, with exactly ``FRAMES`` stack frames available."""
     return in_thread(lambda: call_with_moved_limit(call, *arguments, context=context))
 
 

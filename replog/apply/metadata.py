@@ -81,14 +81,14 @@ class Safe(msgspec.Struct, array_like=True, frozen=True):
     archived_through: Slot = BEFORE_LOG
 
     def archived_at(self, applied_through: Slot) -> Slot:
-        """Return ``archived_through``, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so is unreliable."""
+        """Return the last archived slot, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so is unreliable."""
         return self.archived_through if self.archived_through <= applied_through else BEFORE_LOG
 
     def joined(self, other: Safe, applied_through: Slot) -> Safe:
-        """Merge in the later report ``other``.
+        """Return this record of the latest backup and log archive, updated with the later report ``other``.
 
-        Its backup time always wins, because the clock may have been wrong before. The higher archive position wins,
-        unless the stored one is beyond ``applied_through``.
+        The later report's backup time always wins, because the clock may have been wrong before. The higher archive
+        position wins, unless the stored one is beyond ``applied_through``.
         """
         archived_through = self.archived_through
         if other.archived_through:
@@ -137,7 +137,7 @@ def read_membership(store: Records) -> Membership | None:
 
 
 def follow(store: StateStore, current: Membership | None, chosen: Membership) -> Membership | None:
-    """Store and return ``chosen`` if it is the next membership version; otherwise return ``current``."""
+    """Store and return the membership ``chosen`` if it is the next version; otherwise return ``current``."""
     if chosen.version != (current.version if current else 1) + 1:
         return current
     store.put_record(MEMBERSHIP_KEY, encode_value(chosen))
@@ -156,10 +156,10 @@ def write_restored(store: StateStore, restored: Restored) -> None:
 
 
 def record_genesis(store: StateStore, restored: Restored | None, first_batch: bytes) -> tuple[bytes, Restored | None]:
-    """Store the hash of the cluster's first batch (its genesis). Return the hash and the updated ``restored``.
+    """Store the hash of the first batch, which identifies the cluster. Return it and the updated ``restored``.
 
     Raises:
-        StorageError: The state already has a different genesis, so the log belongs to another cluster.
+        StorageError: The state already has a different hash, so the log belongs to another cluster.
     """
     genesis, known = genesis_of(first_batch), store.get_record(GENESIS_KEY)
     if known and genesis != known:
@@ -188,7 +188,10 @@ def read_settings(store: Records, options: SessionOptions) -> SessionSettings:
 
 
 def are_settings_logged(store: StateStore, settings: SessionSettings) -> bool:
-    """Return whether replaying the log would yield ``settings``. False if an older release used non-default ones."""
+    """Return whether the log alone determines the session ``settings``, so that a replay would use the same ones.
+
+    It does not if an older release, which did not log them, ran with non-default settings.
+    """
     return store.get_record(_SETTINGS_KEY) is not None or settings == SessionSettings.of(SessionOptions())
 
 

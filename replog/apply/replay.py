@@ -93,7 +93,7 @@ class Replayed:
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether commands failed and no later digest confirms that they also failed on the replicas."""
+        """Whether the replayed state may be wrong: commands failed, and no later digest shows that replicas agree."""
         return self.compared_through < self.first_failed_slot
 
     def __str__(self) -> str:

@@ -53,7 +53,7 @@ class SessionHandler:
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
 
     def write_settings(self) -> None:
-        """Write the settings for the next flush, unless the log has yet to record them."""
+        """Store the session settings with the next flush, unless they are an older release's and not in the log yet."""
         if self._are_settings_logged:
             write_settings(self._store, self.settings)
 
@@ -71,7 +71,7 @@ class SessionHandler:
                 self._are_settings_logged = True
 
     def _open(self, key: bytes, run: SlotRun, time_ms: int) -> None:
-        """Open a session. Its id is its slot and offset, so a full slot must refuse it."""
+        """Open a session, or refuse if the slot is full: a session's id is its slot and its position in the slot."""
         if not run.room:
             run.tell(key, SubmissionRefused(0, 0, "overloaded", "the slot has no room for another session; ask again"))
             return
@@ -97,7 +97,7 @@ class SessionHandler:
         return session
 
     def answer_duplicates(self, submission: Commands, session: Session, run: SlotRun) -> Iterator[None]:
-        """Answer duplicate commands with their cached replies. Yields before each group, since there may be many."""
+        """Answer retried commands with their cached replies. There may be many, so yield between chunks."""
         first = submission.first_sequence
         repeated = min(session.last_sequence + 1 - first, len(submission.payloads))
         if repeated > 0:
@@ -107,7 +107,10 @@ class SessionHandler:
                 run.tell(session.key, replies, weight)
 
     def new_payloads(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
-        """Return the new commands that the session has capacity to run, or None if the session predates a restore."""
+        """Return the submission's commands that have not run yet, as many as the session's reply cache has room for.
+
+        Return None if the session was opened before a restore, since such a session may run no new commands.
+        """
         expected = session.last_sequence + 1
         repeated, acknowledged_below = expected - submission.first_sequence, submission.acknowledged_below
         payloads = submission.payloads[repeated:] if repeated > 0 else submission.payloads

@@ -118,7 +118,7 @@ class Session:
         self.last_sequence += count
 
     def forget_below(self, acknowledged_below: int) -> None:
-        """Drop the cached groups of replies that the client has fully acknowledged."""
+        """Drop the cached replies that the client has acknowledged. Replies of one slot are dropped together."""
         gone = 0
         for oldest in self.kept:
             if oldest.first_sequence + len(oldest.replies) > acknowledged_below:
@@ -130,7 +130,7 @@ class Session:
             del self.kept[:gone]
 
     def replies(self, first_sequence: int, last_sequence: int) -> Iterator[tuple[Replies, int]]:
-        """Yield the cached replies in a range of sequence numbers, in groups, each with an upper bound on its size.
+        """Yield the cached replies for a range of sequence numbers, as messages with an upper bound on each one's size.
 
         This uses binary search, because a client may request one reply thousands of times in a slot.
         """
@@ -189,11 +189,11 @@ class Sessions:
         return len(self._open)
 
     def get(self, number: int) -> Session | None:
-        """Return the session of this number without checking a key, as the first release did."""
+        """Look up a session by id without checking its key. This replays first-release entries, which had no keys."""
         return self._open.get(number)
 
     def find(self, number: int, key: bytes) -> Session | None:
-        """Return the session with this id if its key matches, or None. Keys are not secret (``submissions``)."""
+        """Return the session with this id if its key matches, or None. The key is a hash of the client's secret."""
         session = self._open.get(number)
         return session if session is not None and session.key == key else None
 
@@ -222,8 +222,8 @@ class Sessions:
     def touch(self, session: Session, slot: Slot, time_ms: int) -> None:
         """Mark the session as the most recently used one, and enforce the limit on cached replies.
 
-        The session's rank within the slot is stored, because a duplicate submission has no offset of its own. Without
-        the rank, two sessions could be reloaded in a different order.
+        The order in which sessions were used within the slot is stored too, because a duplicate submission has no log
+        position of its own. Without it, two sessions could be reloaded in a different order after a restart.
         """
         self._last_rank = self._last_rank + 1 if slot == self._last_slot else 0
         self._last_slot = slot

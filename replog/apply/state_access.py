@@ -259,7 +259,11 @@ class StagedState(Reader):
             self._write(key, None)
 
     def _write(self, key: bytes, value: bytes | None) -> None:
-        """Stage a write and notify open scans. That gets extra stack, since its depth depends on garbage collection."""
+        """Buffer a write, and make it visible to the command's open scans.
+
+        Updating the scans may use extra stack, because its depth depends on garbage collection and so differs by
+        replica.
+        """
         if self._own is None:
             self.staged[key] = value
         else:

@@ -17,7 +17,10 @@ def never() -> bool:
 
 
 class Pace:
-    """An adaptive step size. It doubles while time remains, and drops to 1 when a time slice runs out."""
+    """Decides how much work to apply between two checks of the clock.
+
+    The amount doubles while time remains, and drops to 1 when a time slice runs out.
+    """
 
     __slots__ = ("_step", "is_time_over", "left", "step_max")
 
@@ -29,11 +32,14 @@ class Pace:
         """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 
     def begin_slot(self) -> None:
-        """Start a slot with a full step, however much of the previous step was used."""
+        """Reset the work allowed before the next clock check to a full step, because a new slot starts."""
         self.left = self._step
 
     def should_yield(self) -> bool:
-        """Return whether to yield to the event loop now. Afterwards ``left`` is always positive."""
+        """Return whether the time slice has ended, so that the applier must yield to the event loop.
+
+        The clock is checked only when the step's work allowance (``left``) is used up. The allowance is then refilled.
+        """
         if self.left > 0:
             return False
         is_over = self.is_time_over()

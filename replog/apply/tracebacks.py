@@ -99,7 +99,7 @@ def _frame_lines(frames: tuple[_Frame, ...]) -> list[str]:
 
 
 class _RateLimit:
-    """Admits each distinct trace once per window, and at most ``TRACEBACKS_PER_WINDOW_MAX`` traces in all."""
+    """Rate limits traceback logging: each distinct one once per time window, ``TRACEBACKS_PER_WINDOW_MAX`` in all."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -108,7 +108,7 @@ class _RateLimit:
         self._suppressed = 0
 
     def admit(self, trace: Trace) -> int | None:
-        """Return how many traces were suppressed since the last admitted one, or None to suppress this one."""
+        """Return None to suppress this traceback; otherwise how many were suppressed since the last logged one."""
         if (now_s := self._clock()) >= self._window_ends_s:
             self._window_ends_s = now_s + TRACEBACK_WINDOW_S
             self._admitted.clear()
@@ -138,7 +138,10 @@ class TracebackLog:
         """Trace, slot, offset and suppressed count of each failed command that ``flush`` will log."""
 
     def covers(self, slot: Slot) -> bool:
-        """Return whether this node proposed the slot as the current leader. A replayed slot is always older."""
+        """Return whether to log tracebacks for ``slot``: only if this node proposed it as the current leader.
+
+        A slot that is replayed after a restart is always older, so it is not logged again.
+        """
         first_slot = self._leader_since()
         return first_slot is not None and slot >= first_slot
 
@@ -148,13 +151,13 @@ class TracebackLog:
             self.pending.append((trace, slot, offset, suppressed))
 
     def flush(self) -> None:
-        """Log the queued commands."""
+        """Write an ``apply_failed`` event for each queued command failure."""
         pending, self.pending = self.pending, []
         for trace, slot, offset, suppressed in pending:
             self._log.warning("apply_failed", slot=slot, offset=offset, **_fields(trace, suppressed))
 
     def log_query(self, error: BaseException) -> None:
-        """Log a failed query. The query's frames may still hold all memory; the event is dropped then."""
+        """Log the traceback of a failed query, subject to the rate limit. The event is dropped if memory runs out."""
         try:
             trace = capture(error)
             if (suppressed := self._query_limit.admit(trace)) is not None:
@@ -164,5 +167,5 @@ class TracebackLog:
 
 
 def _fields(trace: Trace, suppressed: int) -> dict[str, Any]:
-    """Build the common fields. structlog's console renderer prints ``stack`` on lines of its own."""
+    """Build the log event fields for a traceback. structlog's console renderer prints ``stack`` on lines of its own."""
     return {"error": trace[0][0], "suppressed": suppressed, "stack": format_trace(trace)}

@@ -49,7 +49,7 @@ class Ballot(NamedTuple):
         return self.round // ERA_ROUNDS
 
     def next_for(self, node: NodeId) -> Ballot:
-        """Return ``node``'s ballot in the next round of the same era."""
+        """Return ``node``'s ballot in the next round, under the same membership version."""
         following = Ballot(self.round + 1, node)
         assert following.era == self.era, following  # M3: no cluster starts 2**40 ballots under one membership
         return following
@@ -60,9 +60,9 @@ BALLOT_ZERO = Ballot(0, NodeId(0))
 
 
 def floor_of_era(era: int) -> Ballot:
-    """Return a ballot below all ballots of ``era`` and above those of all earlier eras.
+    """Return a ballot below all ballots of ``era`` (a membership version minus one) and above all earlier ones.
 
-    A node implicitly promises this ballot when it adopts the era's membership (M3).
+    A node implicitly promises this ballot when it adopts that membership, and so rejects leaders of older ones (M3).
     """
     return Ballot(era * ERA_ROUNDS, NodeId(0))
 

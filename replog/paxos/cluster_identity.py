@@ -32,11 +32,11 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
 
     @classmethod
     def of(cls, genesis: bytes, membership: Membership) -> Lineage:
-        """Return the lineage of a node with this genesis and current membership."""
+        """Build a node's lineage from the hash of its cluster's first batch (``genesis``) and its membership."""
         return cls(genesis, tuple(sorted(membership.voters)) if membership.version == 1 else ())
 
     def refusal_of(self, node: NodeId, peer: NodeId, theirs: Lineage) -> str:
-        """Return why ``node``, which has this lineage, must reject ``peer``; empty if the lineages are compatible."""
+        """Return why ``node`` must reject ``peer`` as part of another cluster with the same name; otherwise empty."""
         if self.founders and theirs.founders and self.founders != theirs.founders:
             return (
                 f"{node_name(peer)} was founded {_with(peer, theirs.founders)}, and {node_name(node)} "

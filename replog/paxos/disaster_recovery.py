@@ -46,7 +46,10 @@ class SurvivingLog:
     installed_through: Slot = BEFORE_LOG
 
     def can_catch_up(self, witness: SurvivingLog) -> bool:
-        """Return whether ``witness`` can catch up from this log: it has the compacted slots or may skip them (W2)."""
+        """Return whether a witness (a log-only member) can catch up from this log.
+
+        It can if it already has the slots that this log has compacted, or may skip them (W2).
+        """
         floor = self.compacted_through
         return floor <= witness.chosen_through or floor > self.installed_through
 

@@ -160,13 +160,13 @@ class ReadReady(msgspec.Struct, frozen=True, gc=False):
 
 
 class Effects(msgspec.Struct):
-    """All work that the driver must do after one turn (event-loop iteration), with these ordering rules:
+    """All work that the driver must do after one event-loop iteration, with these ordering rules:
 
     - ``send`` may be sent immediately, before or during the write.
     - ``write`` is one transaction with an fsync. Writes are made in order, and several may share a group commit.
     - Only after the write is durable may the driver send ``send_after_write`` and call ``on_written(ticket)``, in
       ticket order.
-    - ``release`` is already chosen and durable here, and may be applied immediately, in order.
+    - ``release`` holds slots that are chosen and durable here. They may be applied immediately, in order.
     """
 
     ticket: int

@@ -44,7 +44,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         voters: The nodes that promise and accept, ascending.
         learners: The nodes that learn and apply slots without voting, ascending.
         next_node: The lowest id that was never used. It is 0 before the first change, meaning the highest id plus 1.
-        described: The members that have an address, an incarnation or the witness flag, ascending.
+        described: The members that have an address, a data directory id or the witness flag, ascending.
     """
 
     version: int
@@ -111,9 +111,10 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         return self.next_node or NodeId(max(self.members) + 1)
 
     def follows(self, other: Membership) -> bool:
-        """Return whether this membership takes effect when it is chosen while ``other`` is current (compare-and-set).
+        """Return whether this membership is the next version after ``other``, and so takes effect when it is chosen.
 
-        Only the next version does. The same version is a leader's barrier or a change that lost a race.
+        This is a compare-and-set. An entry with the same version changes nothing: it is a new leader's first entry (its
+        barrier), or a change that lost a race.
         """
         return self.version == other.version + 1
 
@@ -123,17 +124,17 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         return tuple(sorted(self.voters + self.learners)) if self.learners else self.voters
 
     def removed(self, count_max: int) -> tuple[NodeId, ...]:
-        """Return up to ``count_max`` of the highest ids that were used but are not members, ascending."""
+        """Return the ids of removed members, ascending: at most the ``count_max`` highest ones."""
         members = self.members
         found = (NodeId(node) for node in range(self.unused_from - 1, 0, -1) if node not in members)
         return tuple(sorted(islice(found, count_max)))
 
     def was_removed(self, node: NodeId) -> bool:
-        """Return whether ``node`` is an id that was used but is not a member."""
+        """Return whether ``node`` was removed from the cluster: its id has been used, but it is not a member."""
         return node < self.unused_from and node not in self.members
 
     def described_as(self, node: NodeId) -> Member:
-        """Return the record of ``node``, or an empty record if the log has none."""
+        """Return the ``Member`` record (address, data directory id) of ``node``, or an empty one if it has none."""
         return next((member for member in self.described if member.node == node), Member(node))
 
     def is_voter(self, node: NodeId) -> bool:

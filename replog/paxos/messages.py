@@ -236,7 +236,10 @@ class Outbound(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def split_by_size(records: Sequence[AcceptedSlot], *, slots_max: int, bytes_max: int) -> list[list[AcceptedSlot]]:
-    """Split ``records`` into groups within both limits. Return at least one; an oversized record is alone."""
+    """Split ``records`` into lists that each respect the count limit and the byte limit of one message.
+
+    The result has at least one list. A record that exceeds the byte limit gets a list of its own.
+    """
     pieces: list[list[AcceptedSlot]] = [[]]
     size = 0
     for record in records:

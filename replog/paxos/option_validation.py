@@ -23,7 +23,7 @@ _KINDS: Final[dict[str, tuple[tuple[type, ...], str]]] = {
 
 
 def with_type_checks(_class: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Attribute[Any]]:
-    """Add a type check to each field. Use it as ``@attrs.frozen(field_transformer=kinds_checked)``.
+    """Add a type check to each field. Use it as ``@attrs.frozen(field_transformer=with_type_checks)``.
 
     The check raises ``TypeError`` for a wrong type and ``ValueError`` for an excessive number. It is a converter, so
     that a field's validator states only its bounds. Defining a field with an unsupported annotation fails.

@@ -92,9 +92,9 @@ class PaxosOptions:
     def open_slots_max(self) -> int:
         """The most slots that a node may hold above its commit position.
 
-        A new leader holds the slots that it adopts from an acceptor, its barrier, and the proposals that peers may
-        choose before its own fsync. A restarted node may hold twice that, because the stored commit position is one
-        write older than the stored records.
+        A new leader holds the slots that it adopts in phase 1, its own first entry (the barrier), and the proposals
+        that peers may choose before its own fsync. A restarted node may hold twice that, because the stored commit
+        position is one write older than the stored records.
         """
         return 2 * (self.accept_ahead_slots_max + 1 + self.undurable_slots_max)
 

@@ -19,7 +19,7 @@ class Recovered(msgspec.Struct, frozen=True):
         accepted: The records above ``chosen_through``, ascending, without corrupt ones.
         damaged_chosen: Chosen slots with corrupt records, which are repaired from peers (P10). If it includes
             ``compacted_through``, the state is older than the start of the log and a snapshot is fetched.
-        damaged_reason: Why this node must abstain, or empty: its promise or an unchosen record is corrupt (P9, P10).
+        damaged_reason: Why this node must not vote, or empty: its promise or an unchosen record is corrupt (P9, P10).
         membership: The newest membership known to be chosen.
         log_time_ms: The newest timestamp among the chosen slots that are not applied yet (P11).
         incarnation: The id of the data directory; empty if it has none (P9).

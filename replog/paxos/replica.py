@@ -147,7 +147,7 @@ class Replica:
     # --- time ---
 
     def tick(self, now_s: float, time_ms: int) -> None:
-        """Start a turn and run expired timers. ``now_s`` is monotonic time; ``time_ms`` is Unix wall-clock time."""
+        """Start an event-loop iteration and run expired timers. ``now_s`` is monotonic; ``time_ms`` is Unix time."""
         assert now_s >= self._now_s, (now_s, self._now_s)
         self._now_s = now_s
         self._time_ms = self._acceptor.time_ms = time_ms
@@ -294,7 +294,7 @@ class Replica:
             self._leadership.step_down("it may have forgotten what it said")
 
     def await_peers(self, peers: Sequence[NodeId]) -> None:
-        """Withhold the vote while ``peers`` may still report that this node was reformatted (P9)."""
+        """Do not vote until ``peers`` have had the chance to report that this node's data directory was wiped (P9)."""
         self._local_state.on_peers_awaited(peers)
         if peers:
             self._leadership.step_down("its directory may have been formatted anew")
@@ -351,12 +351,18 @@ class Replica:
         self._divergence.on_digest(digest_slot, digest)
 
     def on_compacted(self, compacted_through: Slot) -> None:
-        """Record a log compaction. It passes ``chosen_through`` only while a snapshot is being installed."""
+        """Record that the log is compacted up to ``compacted_through``.
+
+        That slot exceeds the commit position only while a snapshot is being installed.
+        """
         self._local_state.on_compacted(min(compacted_through, self._local_state.chosen_through))
         self._catch_up.forget_lacking()
 
     def on_chunk_stored(self, snapshot: bytes, position: int) -> None:
-        """Request the chunk of ``snapshot`` at ``position``. Earlier bytes are stored; a corrupt snapshot has none."""
+        """Continue a snapshot transfer after the driver has stored a chunk: request the bytes from ``position`` on.
+
+        The driver passes position 0 to restart a snapshot that turned out to be corrupt.
+        """
         self._local_state.on_installing(BEFORE_LOG)
         self._catch_up.on_chunk_stored(snapshot, position, self._now_s)
 
@@ -398,7 +404,7 @@ class Replica:
     # --- effects ---
 
     def take_effects(self) -> Effects:
-        """End the turn and return the work that the driver must do. Each effect is returned once."""
+        """End the event-loop iteration and return the work that the driver must do. Each effect is returned once."""
         if self._proposer.is_leading:
             if self._waiting.queue and self._proposer.can_propose and self._waiting.is_batch_ready(self._now_s):
                 self._proposer.fill_window(self._log_time.next_stamp_ms())
@@ -424,7 +430,7 @@ class Replica:
 
     @property
     def has_more_to_do(self) -> bool:
-        """Whether events since the last ``take_effects`` require another call in the same turn."""
+        """Whether new work has arisen since ``take_effects``, so the driver must call it again before it sleeps."""
         return not self._outbox.is_empty or len(self._waiting.queue) > 0
 
     def _next_deadline_s(self, now_s: float, *, is_behind: bool) -> float:
@@ -454,7 +460,7 @@ class Replica:
             self._acceptor.send_acks()
 
     def _advance(self) -> None:
-        """Release the slots that are now chosen and durable here, and adopt any membership change among them."""
+        """Hand the newly chosen, locally durable slots to the applier, and adopt any membership change in them."""
         before = self._local_state.chosen_through
         through = self._learner.advance()
         if through == before:
@@ -487,7 +493,7 @@ class Replica:
     # --- client and operator requests ---
 
     def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
-        """Queue an opaque submission for a slot, or return why it is refused. See ``Batcher.submit``."""
+        """Queue a client's encoded commands for the log, or return why they are refused and will not be applied."""
         return self._waiting.submit(submission, frees_room=frees_room)
 
     def read(self, read_id: int) -> Refusal | None:
@@ -509,13 +515,13 @@ class Replica:
         *,
         is_dry_run: bool = False,
     ) -> NoChange | None:
-        """Propose a membership change. It takes effect when its ``Membership`` is chosen and released.
+        """Propose a membership change. It takes effect when its ``Membership`` is chosen and durable here.
 
         Args:
             voters: All voters after the change.
             learners: All learners after the change.
             if_version: Refuse the change unless the current membership has this version.
-            described: New addresses and incarnations. Members that are not listed keep theirs.
+            described: New addresses and data directory ids. Members that are not listed keep theirs.
             is_dry_run: Run the checks, but propose nothing.
 
         Returns:
@@ -537,9 +543,10 @@ class Replica:
         return spared_through(self._local_state, self._peers)
 
     def floor_for(self, witness: NodeId, installed_through: Slot) -> Slot:
-        """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
+        """Return the slot that a witness (a log-only member) may skip to when the slots it needs are compacted here.
 
-        ``installed_through`` is the slot of the last snapshot that this node installed from a peer, if any.
+        ``BEFORE_LOG`` means that it must wait. ``installed_through`` is the slot of the last snapshot that this node
+        installed from a peer, if any.
         """
         return floor_for(self._local_state, self._peers, witness, installed_through, is_settled=self.is_settled)
 
@@ -564,12 +571,15 @@ class Replica:
 
     @property
     def problem(self) -> str:
-        """Why this node abstains or is stalled; empty if it is healthy."""
+        """Why this node has stopped voting or is stalled; empty if it is healthy."""
         return self._local_state.abstain_reason or self._fitness.problem
 
     @property
     def memory(self) -> Watermark:
-        """This node's watermark, which peers' records are compared with to detect a rollback. Empty if it abstains."""
+        """This node's highest slot and promise, to compare with what peers remember and so detect a disk rollback.
+
+        It is empty if this node has stopped voting because it distrusts its disk.
+        """
         return EMPTY_WATERMARK if self._local_state.abstain_reason else self._acceptor.memory
 
     def is_damaged(self, slot: Slot) -> bool:
@@ -598,7 +608,7 @@ class Replica:
 
     @property
     def peers_abstaining(self) -> frozenset[NodeId]:
-        """The members that report that they abstain. Each can vote again only by joining under a new node id."""
+        """The members that distrust their disks and have stopped voting. To vote, each must rejoin under a new id."""
         return frozenset(peer.node for peer in self._peers.values() if peer.reply and peer.reply.is_abstaining)
 
     @property
@@ -621,7 +631,10 @@ class Replica:
 
     @property
     def established_at(self) -> Slot | None:
-        """This leader's barrier slot once it is chosen, which settles all slots of earlier ballots; otherwise None."""
+        """The slot of this leader's first own entry (like Raft's no-op) once it is chosen; otherwise None.
+
+        From then on, every slot of earlier ballots is decided.
+        """
         return self._proposer.barrier_slot if self._proposer.is_settled else None
 
     @property
@@ -662,7 +675,7 @@ class Replica:
 
     @property
     def goal(self) -> Slot:
-        """The highest slot that this node or any peer has reported as chosen."""
+        """The catch-up target: the highest slot that this node or any peer has reported as chosen."""
         return self._catch_up.goal
 
     @property
@@ -691,7 +704,7 @@ class Replica:
         return [size for role in roles for size in role.sizes()]
 
     def _check_between_inputs(self) -> None:
-        """Check the invariants before each input of a turn but the first. ``take_effects`` checks after the last."""
+        """Check the invariants between the events of a driver iteration. ``take_effects`` checks after the last."""
         if self._has_input:
             self.check_invariants()
         self._has_input = True

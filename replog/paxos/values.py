@@ -54,7 +54,7 @@ def encode_value(value: SlotValue) -> bytes:
 
 
 def decode_value(data: bytes) -> SlotValue:
-    """Decode a chosen value. The result depends only on the bytes (see ``apply.submissions.decode_submission``).
+    """Decode a chosen value. The result depends only on the bytes, so it is the same on every replica.
 
     Raises:
         MalformedValue: The bytes are invalid. Their checksum was verified, so a forger or a newer release proposed

@@ -26,7 +26,7 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
     incarnation: Name = b""
 
     def lack_of(self, remembered: Watermark) -> str:
-        """Describe what this watermark has lost compared with ``remembered``; return an empty string if nothing."""
+        """Describe how this node's log or promise is behind what a peer ``remembered`` of it; empty if it is not."""
         if self.incarnation != remembered.incarnation:
             return ""
         if self.log_through < remembered.log_through:

@@ -70,7 +70,7 @@ class CatchUp:
 
     @property
     def goal(self) -> Slot:
-        """The highest slot that this node or any peer has reported as chosen."""
+        """The catch-up target: the highest slot that this node or any peer has reported as chosen."""
         return max(self._goal, self._local_state.chosen_through)
 
     @property
@@ -130,7 +130,7 @@ class CatchUp:
             self.forget_lacking()
 
     def forget_lacking(self) -> None:
-        """Forget which peers are missing a slot once this node no longer needs that slot."""
+        """Drop the notes of which peers cannot send a slot, for the slots that this node no longer needs."""
         self._peers.keep_lacking(self._local_state.received_through, self._local_state.damaged)
 
     def on_link_closed(self, peer: Peer, now_s: float) -> None:
@@ -199,14 +199,15 @@ class CatchUp:
 
     @property
     def _has_room(self) -> bool:
-        """Whether enough received slots are durable to request more. This backpressure bounds memory."""
+        """Whether to request more slots: not while too many received ones await their fsync. This bounds memory."""
         return self._local_state.received_through - self._local_state.chosen_through < self._options.piece_slots_max
 
     def _ask_repair(self, now_s: float) -> bool:
-        """Request the first corrupt slot that a peer may have or that blocks the state machine. Return whether one was.
+        """Ask a peer for a good copy of a slot that is corrupt in this node's log. Return whether a request was sent.
 
-        The request includes the corrupt slots that follow closely. Repairs are rate limited, even when no peer can
-        help, because very many slots may be corrupt and normal catch-up must continue in between.
+        It picks the first corrupt slot that a peer may have or that blocks the state machine, and includes the corrupt
+        slots that follow closely. Repairs are rate limited, even when no peer can help, because very many slots may be
+        corrupt and normal catch-up must continue in between.
         """
         applied_through = self._local_state.applied_through
         if not (ahead := self._peers.ahead(min(self._local_state.damaged))):
@@ -258,7 +259,10 @@ class CatchUp:
     # --- snapshot transfer: the core tracks offsets, and the driver reads and stores the bytes ---
 
     def _begin_transfer(self, ahead: list[Peer], now_s: float) -> None:
-        """Fetch a snapshot from the best peer in ``ahead``. Each has applied the missing slot, or soon will."""
+        """Start fetching a snapshot from the best peer in ``ahead``, the peers that have the missing slot as chosen.
+
+        Each of them has applied that slot, or soon will.
+        """
         peer = max(ahead, key=Peer.snapshot_source_rank)
         before = self._abandoned_transfer
         self._transfer = Transfer(peer, self._options.resend_interval_s) if before is None else before.go_on(peer)
@@ -308,7 +312,10 @@ class CatchUp:
         )
 
     def _is_snapshot_useful(self, applied_through: Slot) -> bool:
-        """Return whether a snapshot at this slot is ahead of the log, or covers a corrupt slot that is not applied."""
+        """Return whether a snapshot taken at slot ``applied_through`` is worth fetching.
+
+        It is if it lies beyond this node's commit position, or covers a corrupt slot that this node has yet to apply.
+        """
         local_state = self._local_state
         stuck_at = min((slot for slot in local_state.damaged if slot > local_state.applied_through), default=None)
         return applied_through > local_state.chosen_through or (stuck_at is not None and applied_through >= stuck_at)
@@ -329,7 +336,10 @@ class CatchUp:
         self._peers.forget_lacking()
 
     def check_invariants(self) -> None:
-        """Assert that at most one request is in flight, and that the applied position is justified."""
+        """Assert that at most one request or snapshot transfer is in flight.
+
+        Also assert that the applied position exceeds the commit position only while a snapshot is being installed (P7).
+        """
         assert self._request is None or self._transfer is None, (self._request, self._transfer)
         assert self._request is None or not self._request.peer.is_link_closed, self._request
         # P7: an applied slot was released, or is part of the snapshot that is being installed.

@@ -1,8 +1,10 @@
 """The serving side of catch-up: sends chosen slots to peers that are behind.
 
 Only slots that are known to be chosen are sent (P8), with at most one log read in flight per peer. A request for
-compacted slots is answered with ``BelowFloor``. A request for a slot that is not chosen yet is held until it is (a long
-poll), because a non-voter receives no Accepts and would otherwise lag by a heartbeat interval (M14).
+compacted slots is answered with ``BelowFloor``, which tells the peer to fetch a snapshot.
+
+A request for a slot that is not chosen yet is held until it is (a long poll), because a non-voter receives no
+Accepts and would otherwise lag by a heartbeat interval (M14).
 """
 
 from __future__ import annotations

@@ -31,9 +31,10 @@ def held_by_full_voters(local_state: LocalState, peers: Peers) -> Slot:
 
 
 def spared_through(local_state: LocalState, peers: Peers) -> Slot:
-    """Return the last slot that may be compacted once this node's state includes it (W1, W2).
+    """Return the last slot that no other member needs from this log, in a cluster with witnesses (W1, W2).
 
-    A removed node compacts nothing, because the cluster may still need its log (M9).
+    The log may be compacted up to that slot once this node's state includes it. A removed node compacts nothing,
+    because the cluster may still need its log (M9).
     """
     if local_state.node not in local_state.membership.members:
         return BEFORE_LOG
@@ -48,12 +49,14 @@ def spared_through(local_state: LocalState, peers: Peers) -> Slot:
 def floor_for(
     local_state: LocalState, peers: Peers, witness: NodeId, installed_through: Slot, *, is_settled: bool = False
 ) -> Slot:
-    """Return the slot after which a lagging witness may resume its log, or ``BEFORE_LOG`` if it must wait.
+    """Return the slot that a witness (a log-only member) may skip to when the slots it needs are compacted here.
 
-    A removed witness may skip ahead, and then exit, once the cluster no longer needs its log (M9: ``is_settled``). A
-    non-voting witness may start anywhere. A voting witness resumes at this log's compaction point if all full voters
-    have reached that point. W2 guarantees that they have if the witness never had the compacted slots, unless this node
-    compacted them to install a peer's snapshot (``installed_through``).
+    ``BEFORE_LOG`` means that it must wait. A non-voting witness may start anywhere. A removed witness may skip ahead,
+    and then exit, once the cluster no longer needs its log (M9: ``is_settled``).
+
+    A voting witness may skip to this log's compaction point if all voters that store the state have reached that point.
+    W2 guarantees that they have if the witness never had the compacted slots, unless this node compacted them to
+    install a peer's snapshot (``installed_through``).
     """
     if witness not in local_state.membership.members and not is_settled:
         return BEFORE_LOG

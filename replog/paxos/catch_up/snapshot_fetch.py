@@ -38,7 +38,7 @@ class Transfer:
     """Duplicate replies that may still arrive for a retried request. Each may belong to a different snapshot."""
 
     def go_on(self, peer: Peer) -> Transfer:
-        """Resume an abandoned transfer from the same peer, or start over with another peer at the same timeout."""
+        """Resume an abandoned snapshot transfer if the peer is the same. With another peer, keep only the timeout."""
         if peer is not self.peer:
             return Transfer(peer, self.wait_min_s, self.wait_s)
         self.failures = 0
@@ -54,7 +54,7 @@ class Transfer:
         return FetchSnapshot(self.snapshot, self.position)
 
     def on_no_answer(self) -> None:
-        """Record a timeout and double the next one. Duplicate replies are no longer expected."""
+        """Record that a chunk request timed out, and double the timeout. Duplicate replies are no longer expected."""
         self.failures += 1
         self._late_count = 0
         self._wait_for(2 * self.wait_s)
@@ -66,7 +66,10 @@ class Transfer:
         self._late_count = 0
 
     def is_next(self, chunk: SnapshotChunk) -> bool:
-        """Return whether ``chunk`` is expected. A sender that closed the snapshot starts another at offset 0."""
+        """Return whether ``chunk`` is the next one of this transfer, or the first of a snapshot that replaces it.
+
+        A sender that has closed the requested snapshot starts a new one at byte 0.
+        """
         is_other = chunk.snapshot != self.snapshot
         if is_other and self._late_count:
             self._late_count -= 1

@@ -112,15 +112,19 @@ class Election:
         return True
 
     def note_ballot(self, ballot: Ballot) -> None:
-        """Record the highest ballot seen in the current era, which this node's next ballot must exceed.
+        """Record the highest ballot seen under the current membership, which this node's next ballot must exceed.
 
-        A ballot of a later era is ignored. This node must first learn that membership, which says who may lead (M3).
+        A ballot of a later membership is ignored. This node must first learn that membership, which says who may lead
+        (M3).
         """
         if ballot > self.highest_seen and ballot.round < self._local_state.rounds_end:
             self.highest_seen = ballot
 
     def on_reply(self, peer: Peer, message: HeartbeatReply) -> bool:
-        """Record a heartbeat reply and return True, unless it is too old or superseded or its connection has closed."""
+        """Record a peer's heartbeat reply for the election, and return whether it counts.
+
+        It does not count if it is too old, a newer reply has arrived, or the peer's connection has closed.
+        """
         self.failure_detector.on_answered(peer, message.round, self.round)
         if message.is_voting:
             self.note_ballot(message.promise)  # the promise of a non-voter blocks no ballot (P9)
@@ -228,7 +232,7 @@ class Election:
 
     @property
     def is_led(self) -> bool:
-        """Whether the proposer of the promised ballot sent a message in this round or the previous one."""
+        """Whether this node has heard from the leader of its promised ballot in this round or the previous one."""
         return self._heard_round >= max(0, self.round - 1)
 
     def on_leading(self) -> None:
@@ -258,11 +262,11 @@ class Election:
         return self._unhappy_rounds >= rounds
 
     def should_raise_ballot(self) -> bool:
-        """Return whether the leader needs a higher ballot, because a voter has promised a higher one that has no
-        leader.
+        """Return whether this leader must start a higher ballot to win back a voter.
 
-        The voter reports whether it hears a leader at that ballot, since this node may not reach that leader. Otherwise
-        two leaders that cannot reach each other would depose each other forever.
+        That is needed when the voter has promised a higher ballot that has no leader. The voter itself reports whether
+        it hears a leader at that ballot, since this node may not reach that leader. Otherwise two leaders that cannot
+        reach each other would depose each other forever.
         """
         return self._stray_rounds >= 2
 
@@ -287,10 +291,10 @@ class Election:
         return self._is_quorum([node for node, reply in replies.items() if reply.is_voting])
 
     def consider(self, accepted_through: Slot, chosen_through: Slot, now_s: float, *, is_able: bool = True) -> None:
-        """Schedule a takeover if the election timeout has expired. Lower-ranked candidates wait longer.
+        """Schedule this node's candidacy if the election timeout has expired. Better candidates go first.
 
-        A node that is unfit to lead gives fit nodes one more election timeout. It waits no longer, because they may be
-        blocked by something that this node cannot see.
+        A node that is unfit to lead (full disk, stalled disk or state machine) gives fit nodes one more election
+        timeout. It waits no longer, because they may be blocked by something that this node cannot see.
         """
         if self.take_over_at_s is not None or not self.can_take_over(chosen_through):
             return
@@ -310,13 +314,16 @@ class Election:
         self.take_over_at_s = now_s + ahead * self._options.patience_max_s * self._random.uniform(0.5, 1.0)
 
     def best_successor(self, *, is_fast: bool = False) -> NodeId | None:
-        """Return the highest-ranked reachable voter that can lead. ``is_fast`` excludes those with slow disks."""
+        """Return the reachable, healthy voter that should lead next, preferring a correct clock and then a long log.
+
+        ``is_fast`` excludes voters with slow disks. The result is None if no voter qualifies.
+        """
         replies = {node: reply for node, reply in self._fresh_replies().items() if not (is_fast and reply.is_slow)}
         able = [node for node in replies if self.is_able(node) and self._local_state.membership.is_voter(node)]
         return max(able, key=lambda node: self._rank(node, replies[node].accepted_through, is_able=True), default=None)
 
     def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, NodeId]:
-        """Return a candidate's sort key: able to serve, then correct clock, then longest log."""
+        """Return the sort key that picks the next leader: healthy, then correct clock, then longest log."""
         return (is_able, node not in self.astray, accepted_through, node)
 
     def is_reachable(self, node: NodeId) -> bool:

@@ -1,4 +1,10 @@
-"""The failure detector: distinguishes a dead peer from one that is delayed by a large message or an fsync.
+"""The failure detector. A dead leader is detected by missed heartbeat replies or by its closed connection.
+
+Each node sends its peers a heartbeat once per round (``heartbeat_interval_s``, 100 ms by default). After
+``election_rounds`` rounds (3 by default) without a reply from a leader that reaches a quorum, the leader counts as
+dead. A closed connection to the leader skips that wait. In both cases a node starts an election only if it reaches a
+quorum and none of those nodes has a live leader. ``election`` runs the rounds and the timeout. This module counts each
+peer's silence, and extends the timeout for a peer that is only delayed by a large message or an fsync.
 
 On a slow connection, heartbeats and replies can queue behind values for seconds. Arriving bytes therefore count as a
 sign of life: they keep a leader from being replaced and a candidate from giving up. A candidate also keeps waiting
@@ -6,7 +12,7 @@ while a quorum answers heartbeats but has not yet fsynced its promises, because 
 write.
 
 Both extensions are bounded: 600 rounds (a minute by default) for bytes alone, and the time of two slow fsyncs for
-promises. Safety does not depend on this module. ``election`` runs the heartbeat rounds and the timeout itself.
+promises. Safety does not depend on this module.
 """
 
 from __future__ import annotations
@@ -52,11 +58,11 @@ class FailureDetector:
         peer.follows, peer.follows_round = follows, round_heard
 
     def on_answered(self, peer: Peer, answered: int, round_heard: int) -> None:
-        """Record a peer's reply to the heartbeat of round ``answered``, however late it is.
+        """Record a peer's heartbeat reply, however late, and infer which earlier messages to it need resending.
 
-        A connection is ordered and reliable, so the peer has received all earlier messages, though it may have dropped
-        some under load. A vote waits for an fsync, so an unanswered message counts as dropped only one resend interval
-        later.
+        ``answered`` is the round of the heartbeat. A connection is ordered and reliable, so the peer has received all
+        earlier messages, though it may have dropped some under load. A vote waits for an fsync, so an unanswered
+        message counts as dropped only one resend interval later.
         """
         self.on_activity(peer)
         if peer.looked_at_round <= answered <= round_heard:
@@ -72,7 +78,7 @@ class FailureDetector:
             peer.arriving_rounds, peer.is_inside_message = self._options.leader_patience_rounds, True
 
     def on_promise(self, peer: Peer, message: Promise) -> None:
-        """Treat a Promise that is split into several parts as one large message."""
+        """Count the sender of a multi-part Promise as alive while more parts are due, as for any large message."""
         if message.piece < message.piece_count - 1:
             self.on_arriving(peer.node)
 
@@ -81,10 +87,11 @@ class FailureDetector:
         self.promise_backoff = max(self.promise_backoff, min(slowness, PROMISE_BACKOFF_MAX))
 
     def count_silence(self, quarters: int) -> None:
-        """Add a finished round, ``quarters`` long, to each peer's silence, and report the peers that stayed silent.
+        """Add the finished heartbeat round to each peer's silence counter, and report the peers that stayed silent.
 
-        Silence is counted in rounds, not seconds, so a pause of this process does not make peers look dead. During a
-        large message a round counts as a quarter: TCP can stall for long, and reconnecting would restart the message.
+        ``quarters`` is the round's length in quarters of a heartbeat interval. Silence is counted in rounds, not
+        seconds, so a pause of this process does not make peers look dead. During a large message a round counts as one
+        quarter: TCP can stall for long, and reconnecting would restart the message.
         """
         for peer in self._peers.values():
             if peer.is_link_closed:
@@ -121,10 +128,10 @@ class FailureDetector:
         return is_coming and self._rounds <= rounds_max
 
     def has_supported_leader(self, promise: Ballot, round_heard: int) -> bool:
-        """Return whether a heartbeat of this round came from a leader or a candidate that a quorum supports.
+        """Return whether a peer's own heartbeat in this round says that a quorum supports it as leader or candidate.
 
-        That node's replies may be older than its heartbeats, because this node's heartbeats can queue behind its
-        Promise or behind client traffic.
+        If so, this node must not start an election. The peer's replies may be older than its heartbeats, because this
+        node's heartbeats can queue behind its Promise or behind client traffic.
         """
         return any(
             peer.follows_round == round_heard and peer.follows.node == peer.node and peer.follows >= promise
@@ -141,7 +148,10 @@ class FailureDetector:
         return bool(arriving) and self._is_quorum(arriving, promise)
 
     def _is_quorum_willing(self, promise: Ballot, round_heard: int) -> bool:
-        """Return whether responsive voters that have promised no higher ballot would complete the quorum."""
+        """Return whether this candidate lacks a quorum of promises but can still expect one.
+
+        It can expect a promise from each voter that answers heartbeats and has promised no higher ballot.
+        """
         willing = {
             peer.node
             for peer in self._peers.voters

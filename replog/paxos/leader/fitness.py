@@ -15,7 +15,7 @@ from replog.paxos.shared.pending_writes import PendingWrites
 
 
 class Fitness:
-    """Detects a stalled disk (checked every turn) and a stalled state machine (checked every heartbeat round)."""
+    """Detects a stalled disk or a stalled state machine, either of which makes this node unfit to lead."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, writes: PendingWrites) -> None:
         self._options = options
@@ -34,7 +34,7 @@ class Fitness:
         self._rounds_without_progress = 0
 
     def watch_disk(self, oldest_write_age_s: float) -> None:
-        """Update ``is_disk_stalled``, and report a new stall. Call in each turn while a write is pending."""
+        """Detect and report a stalled disk. Call in each event-loop iteration while a write is pending."""
         is_stalled = oldest_write_age_s > self._options.disk_stall_s
         if is_stalled and not self.is_disk_stalled:
             self._outbox.notice(NoticeKind.DISK_STALLED, seconds=round(oldest_write_age_s, 3))
@@ -45,7 +45,7 @@ class Fitness:
         self._is_applying = True
 
     def end_round(self) -> None:
-        """Update the stall counters. They count rounds, not seconds, so a paused process adds only one."""
+        """Update the stall counters after a heartbeat round. They count rounds, so a process pause adds only one."""
         self._stalled_rounds = self._stalled_rounds + 1 if self.is_disk_stalled else 0
         applied_through, chosen_through = self._local_state.applied_through, self._local_state.chosen_through
         if self._has_progressed or not self._is_applying or applied_through >= chosen_through:
@@ -60,7 +60,10 @@ class Fitness:
 
     @property
     def is_applying_stalled(self) -> bool:
-        """Whether chosen slots wait and none was applied for ``apply_stall_rounds``. Slow progress is no stall."""
+        """Whether the state machine is stuck: it applied none of the waiting slots for ``apply_stall_rounds`` rounds.
+
+        A state machine that is slow but makes progress does not count as stalled.
+        """
         return self._rounds_without_progress >= self._options.apply_stall_rounds
 
     @property

@@ -210,7 +210,7 @@ class Leadership:
         assert promise >= self._proposer.ballot, (promise, self._proposer.ballot)  # P2
 
     def lead_if_ready(self) -> None:
-        """Start leading once phase 1 is complete and this node has learned every slot known to be chosen (P4)."""
+        """Start leading once phase 1 is complete and this node has caught up on every slot known to be chosen (P4)."""
         needed = max(self._proposer.catch_up_through, self._local_state.received_through)
         if self._proposer.role is not Role.CATCHING_UP or self._local_state.chosen_through < needed:
             return
@@ -226,14 +226,14 @@ class Leadership:
     # --- membership changes ---
 
     def on_stopped(self) -> None:
-        """Refuse pending reads, because this ballot has chosen a membership change (M5, M13).
+        """Refuse pending reads, because this leader has committed a membership change, which ends its ballot (M5, M13).
 
         Call this before announcing the change: nodes that learn of it continue without this leader.
         """
         self._reads.refuse_all()
 
     def end_era(self) -> None:
-        """End the ballot because its membership has ended. Queued submissions stay for the next ballot (M5)."""
+        """End the ballot because the membership has changed. Queued submissions stay for the next ballot (M5)."""
         self._reads.refuse_all()
         self._proposer.end_era()
         self._election.leader = None
@@ -246,7 +246,7 @@ class Leadership:
         return True
 
     def drop_waiting(self, was: Role, reason: str) -> None:
-        """Drop the submissions that were kept for this node's next ballot, because it starts none."""
+        """Drop the submissions that stayed queued across a membership change, as this node will not run for leader."""
         self._proposer.drop_waiting(was, reason)
         self._election.on_abandoned()
 

@@ -45,7 +45,7 @@ from .preflight import Preflight
 
 
 class MembershipChange:
-    """Moves this node from one membership to the next when ``Replica`` releases a membership change."""
+    """Moves this node from one membership to the next when a membership change is chosen and durable here."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class MembershipChange:
         *,
         is_dry_run: bool,
     ) -> NoChange | None:
-        """Check and propose a membership change. See ``Replica.change_members``."""
+        """Propose a membership change if it passes the leader's checks; otherwise return the reason for refusing it."""
         current = self._local_state.membership
         sets = frozenset(voters), frozenset(learners)
         described = merge_member_info(current.described, updates, {*voters, *learners})
@@ -119,7 +119,10 @@ class MembershipChange:
             close(self._peers[gone])
 
     def enter(self, slot: Slot, now_s: float) -> None:
-        """Start the membership that was chosen in ``slot``. A leader that lost its vote is treated as failed (M5)."""
+        """Switch this node to the membership that was chosen in ``slot``, and store it.
+
+        If the change made the leader a non-voter, the election treats that leader as failed (M5).
+        """
         membership = self._local_state.membership
         self._outbox.store_membership(membership)
         self._peers.follow(membership)
@@ -135,7 +138,10 @@ class MembershipChange:
             self._outbox.send(node, heartbeat)
 
     def go_on(self, now_s: float) -> None:
-        """Start a ballot in the new era if this node was leader or candidate (M5). Call after all released slots."""
+        """Run for leader under the new membership if this node was leader or candidate under the old one (M5).
+
+        Call this after all newly chosen slots have been processed.
+        """
         if self._ended is None:
             return
         was, self._ended = self._ended, None
@@ -145,12 +151,15 @@ class MembershipChange:
     # --- members that are ahead ---
 
     def defer_prepare(self, sender: Peer, message: Prepare) -> None:
-        """Hold a Prepare of a later era, and catch up to that era so that it can be answered (M6)."""
+        """Hold a Prepare that belongs to a newer membership, and catch up to that membership to answer it (M6)."""
         self._deferred_prepare = sender.node, message
         self._catch_up.on_position(sender, Slot(message.from_slot - 1))
 
     def take_deferred_prepare(self) -> tuple[NodeId, Prepare] | None:
-        """Return the held Prepare once its era has begun here. Answering now saves waiting for a retransmission."""
+        """Return the Prepare that was held for a newer membership, once this node has adopted that membership.
+
+        Answering it now saves waiting for a retransmission.
+        """
         if self._deferred_prepare is None or self._deferred_prepare[1].ballot.round >= self._local_state.rounds_end:
             return None
         early, self._deferred_prepare = self._deferred_prepare, None
@@ -172,10 +181,10 @@ class MembershipChange:
         return not local_state.witnesses or held_by_full_voters(local_state, self._peers) >= changed_at
 
     def on_non_member_message(self, sender: NodeId, message: Message, now_s: float, time_ms: int) -> Peer | None:
-        """Handle a non-member's message. Return its guest record if ``Replica`` should dispatch the message (M6).
+        """Handle a message from a non-member. Return the sender's ``Peer`` if ``Replica`` should dispatch it (M6).
 
-        If the message belongs to a later era, this node is behind and catches up from the sender. If the sender may be
-        a removed member, it may catch up from this node. Neither happens before the first membership change.
+        If the message belongs to a newer membership, this node is behind and catches up from the sender. If the sender
+        may be a removed member, it may catch up from this node. Neither happens before the first membership change.
         """
         local_state = self._local_state
         match message:

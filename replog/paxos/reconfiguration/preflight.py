@@ -65,7 +65,7 @@ class Preflight:
         return None
 
     def _check_ids(self, voters: frozenset[NodeId], learners: frozenset[NodeId]) -> NoChange | None:
-        """Refuse an invalid set of members: no voters, a node in two roles, a reused id, or a voter that is new."""
+        """Refuse a change with no voters, a node in two roles, a reused id, or a voter that was not a learner first."""
         current = self._local_state.membership
         if not voters:
             return NoChange(Code.NO_VOTERS, "a cluster needs at least one voter")
@@ -84,7 +84,7 @@ class Preflight:
         return None
 
     def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse to turn a full replica into a witness, or to leave the full voters without a majority of their own."""
+        """Refuse to turn a full replica into a witness (a log-only member), or to leave full voters no majority."""
         current = self._local_state.membership
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
@@ -97,10 +97,11 @@ class Preflight:
         return None
 
     def _check_member_info(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse a duplicate address, a changed incarnation (M7), or a first incarnation for a voter.
+        """Refuse a duplicate address, a change of a member's data directory id (M7), or a first such id for a voter.
 
-        A wrong incarnation disables a voter permanently, and several would destroy the quorum needed to fix them. The
-        address of an unreachable member may be reused, because its replacement may run on the same machine.
+        A wrong directory id (incarnation) disables a voter permanently, and several would destroy the quorum needed to
+        fix them. The address of an unreachable member may be reused, because its replacement may run on the same
+        machine.
         """
         current = self._local_state.membership
         for member in described:
@@ -149,11 +150,11 @@ class Preflight:
         return None
 
     def _check_retention(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse a change after which a full voter would be missing slots that a voting witness does not have (W1).
+        """Refuse a change after which a voting witness (log only) could not supply slots that a full voter lacks (W1).
 
-        A new witness has no slots from before it joined, and no witness has kept slots for a new full voter. Logs are
-        retained for a witness only from its joining (W2), so it must reach this leader's barrier, which follows that
-        point, before it may vote.
+        A new witness has no slots from before it joined, and no witness has kept slots for a new full voter. Peers
+        retain their logs for a witness only from when it joined (W2). So before it may vote, it must have the log up to
+        this leader's first entry (the barrier), which follows that point.
         """
         witnesses = voters.intersection(member.node for member in described if member.is_witness)
         before = self._local_state.membership.voters
@@ -171,7 +172,10 @@ class Preflight:
         return None
 
     def _is_promotable(self, node: NodeId) -> bool:
-        """Return whether ``node`` is a voter or has nearly caught up. Under load no learner is ever level (M8)."""
+        """Return whether ``node`` may vote in the new membership: it is a voter already, or has nearly caught up.
+
+        Nearly is enough, because under load a learner always lags a little (M8).
+        """
         if self._local_state.membership.is_voter(node):
             return True
         reply = self._peers[node].reply

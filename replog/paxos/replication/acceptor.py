@@ -5,8 +5,8 @@ Invariants:
 - A Promise or an Accepted is sent only after the log write is durable (P1).
 - No value is accepted at a ballot below the promise (P2).
 - A Promise reports every accepted value that is not known to be chosen (P3).
-- The acceptor votes only in ballots of its current era. Its promise is above all earlier eras, and it ignores a later
-  era until it has learned that membership (M3, M6).
+- The acceptor votes only in ballots of its current membership. Its promise is above all ballots of earlier ones,
+  and it ignores ballots of a later membership until it has learned that membership (M3, M6).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from replog.paxos.watermark import Watermark
 
 
 class Acceptor:
-    """Answers Prepare, Accept and Confirm messages, unless this node abstains (P9, P10)."""
+    """Answers Prepare, Accept and Confirm messages, unless this node distrusts its disk and may not vote (P9, P10)."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Acceptor:
 
     @property
     def memory(self) -> Watermark:
-        """This node's watermark, counting writes that are still pending (P9)."""
+        """This node's highest slot and promise, including pending writes. Used to detect a disk rollback (P9)."""
         return Watermark(self.accepted_through, self.promise, self._local_state.incarnation)
 
     def holds(self, slot: Slot) -> bool:
@@ -118,9 +118,9 @@ class Acceptor:
             self._outbox.send(sender, Confirmed(message.ballot, message.round))
 
     def _may_answer(self, sender: NodeId, ballot: Ballot) -> bool:
-        """Return whether this node may vote in the era of ``ballot``.
+        """Return whether this node may vote on ``ballot``, which must belong to its current membership.
 
-        A node that does not vote still sends a Nack for a ballot of an earlier era (M6).
+        A node that does not vote still sends a Nack for a ballot of an earlier membership (M6).
         """
         local_state = self._local_state
         if local_state.is_voting:
@@ -130,11 +130,17 @@ class Acceptor:
         return False
 
     def on_membership(self) -> None:
-        """Raise the promise above all ballots of earlier eras. A restart derives it, so no write is needed (M3)."""
+        """Raise the promise above all ballots of earlier memberships, so that their leaders are rejected (M3).
+
+        This needs no write, because a restart derives the same promise from the stored membership.
+        """
         self.promise = max(self.promise, floor_of_era(self._local_state.membership.era))
 
     def forget_chosen(self, before: Slot) -> None:
-        """Drop the newly chosen slots above ``before`` from memory. Promises now cover them by ``chosen_through``."""
+        """Drop the accepted values of newly chosen slots from memory. A Promise reports only unchosen values.
+
+        ``before`` is the previous commit position.
+        """
         chosen_through = self._local_state.chosen_through
         if chosen_through - before <= len(self.accepted):
             for number in range(before + 1, chosen_through + 1):
@@ -145,7 +151,7 @@ class Acceptor:
             self.accepted_through = chosen_through
 
     def send_acks(self) -> None:
-        """Queue one Accepted for each run of consecutive slots of this turn, to be sent after the fsync (P1)."""
+        """Queue one Accepted for each run of consecutive slots just accepted, to be sent after the fsync (P1)."""
         if not self._acks:
             return
         for (sender, ballot), slots in self._acks.items():

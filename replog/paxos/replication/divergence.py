@@ -124,7 +124,7 @@ class Divergence:
         return peer.differs_at
 
     def judge(self) -> None:
-        """Emit a notice if the contradiction has changed. Call at the end of each heartbeat round."""
+        """Report a new or changed state digest mismatch with other voters. Call at the end of each heartbeat round."""
         found = self.contradiction
         if found is not None and found != self._told:
             differences = {node: self._difference(self._peers[node]) for node in found.against}

@@ -54,7 +54,10 @@ class Inflight:
 
     @property
     def is_outrun(self) -> bool:
-        """Whether the next slot is already chosen: by a later ballot, or before a quorum's disks were rolled back."""
+        """Whether the slot that this leader would fill next is already chosen, so that it must not propose there.
+
+        A later ballot chose that slot, or it was chosen before a quorum's disks were rolled back.
+        """
         return (
             self.next_slot <= self._local_state.received_through
             or self.next_slot <= self._local_state.installing_through

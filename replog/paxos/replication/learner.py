@@ -1,6 +1,6 @@
-"""The Paxos learner: determines which slots are chosen, and releases them to the state machine.
+"""The Paxos learner: determines which slots are chosen, and hands them to the state machine.
 
-Slots are released in order, without gaps, and only once they are durable in this node's log (P7). A slot is known to be
+Slots go out in order, without gaps, and only once they are durable in this node's log (P7). A slot is known to be
 chosen in one of two ways:
 
 - The leader at ballot b reports a commit position that covers the slot, and this node accepted it at b (P6).
@@ -65,7 +65,7 @@ class Learner:
                     self._durable[record.slot] = record
 
     def advance(self) -> Slot:
-        """Release the next slots that are chosen and durable here, in order (P7). Return the new commit position."""
+        """Hand the next chosen, locally durable slots to the applier, in order (P7). Return the new commit position."""
         start = through = self._local_state.chosen_through
         while (record := self._durable.get(Slot(through + 1))) is not None:
             is_hinted = record.ballot == self._hint_ballot and record.slot <= self._hint_through  # P6
@@ -81,10 +81,9 @@ class Learner:
         return through
 
     def on_learn(self, message: Learn) -> Slot:
-        """Store the chosen values of a catch-up reply that extend the log without a gap or repair a corrupt slot (P8,
-        P10).
+        """Store the chosen values of a catch-up reply that extend the log or repair a corrupt slot (P8, P10).
 
-        Returns the new ``LocalState.received_through``.
+        Values after a gap are ignored. Returns the last slot received without a gap (``LocalState.received_through``).
         """
         start = through = self._local_state.received_through
         for record in message.slots:

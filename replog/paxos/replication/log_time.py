@@ -62,7 +62,10 @@ class LogTime:
         self._now_s = now_s
 
     def _follow(self, own_ms: float, elapsed_s: float) -> None:
-        """Track the clock of a sole voter. No peer can confirm a large step, so such a step is slewed."""
+        """Follow this node's own wall clock when it is the only voter.
+
+        No peer can confirm a large clock jump, so such a jump is applied gradually (slewed).
+        """
         step_ms = own_ms - self._believed_ms
         if abs(step_ms) > self._offset_max_ms:
             step_max_ms = SLEW * elapsed_s * 1000
@@ -87,7 +90,10 @@ class LogTime:
             self.on_clock(peer, time_ms)
 
     def on_promise(self, peer: Peer, time_ms: int, asked_at_s: float) -> None:
-        """Record the clock in a Promise, unless it is stale or a heartbeat reply, which needs no fsync, gave one."""
+        """Record the peer's wall clock from its Promise, unless that is stale or a heartbeat reply gave the clock.
+
+        A heartbeat reply is more accurate, because it does not wait for an fsync.
+        """
         if self._now_s - asked_at_s <= self._answer_max_s and not self.is_known(peer):
             self.on_clock(peer, time_ms)
 
@@ -112,7 +118,7 @@ class LogTime:
         return int(stamp_ms)
 
     def _current_ms(self, lead_ms: float) -> float:
-        """Return the current log time for this quorum clock offset, without changing any state."""
+        """Return the current log time, given ``lead_ms``, the quorum's clock minus this node's monotonic clock."""
         elapsed_ms = (self._now_s - self._stamped_at_s) * 1000
         return max(self._stamp_ms + elapsed_ms * (1 - SLEW), lead_ms + self._now_s * 1000)
 
@@ -128,7 +134,10 @@ class LogTime:
         return known[-count] if len(known) >= count else None
 
     def _far_from(self, lead_ms: float) -> frozenset[NodeId]:
-        """Return the nodes, this one included, whose recent clock offsets are too far from ``lead_ms``."""
+        """Return the nodes, this one included, whose wall clocks are too far from the quorum's clock.
+
+        ``lead_ms`` is the quorum's clock minus this node's monotonic clock. Only recent readings count.
+        """
         far = [self._local_state.node] if abs(self._own_lead_ms - lead_ms) > self._offset_max_ms else []
         for peer in self._peers.values():
             if abs(peer.clock_lead_ms - lead_ms) > self._offset_max_ms and self.is_known(peer):

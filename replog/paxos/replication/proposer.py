@@ -116,17 +116,20 @@ class Proposer:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether this ballot has chosen a membership change. All that remains is to announce it (M5)."""
+        """Whether this leader has committed a membership change. That ends its ballot, once it is announced (M5)."""
         return BEFORE_LOG < self.stop_slot <= self.inflight.chosen_through
 
     @property
     def has_adopted_stop(self) -> bool:
-        """Whether phase 1 found a membership change. The new voters may already be choosing slots (M13)."""
+        """Whether phase 1 found a membership change that may be chosen, so new voters may already be choosing (M13)."""
         return BEFORE_LOG < self.stop_slot == self.barrier_slot
 
     @property
     def is_settled(self) -> bool:
-        """Whether the barrier slot is chosen, which proves that a quorum has durably adopted the membership (M9)."""
+        """Whether this leader's first entry (its barrier, like Raft's no-op) is chosen.
+
+        That proves that a quorum has durably adopted the current membership (M9).
+        """
         return self.is_leading and self.inflight.chosen_through >= self.barrier_slot
 
     # --- phase 1 ---
@@ -165,7 +168,11 @@ class Proposer:
             self.catch_up_through = self._promises.chosen_through(complete)
 
     def lead(self, learned_through: Slot) -> None:
-        """Start phase 2: propose the values found in phase 1, fill gaps with no-ops, then propose the barrier (P4)."""
+        """Start phase 2: propose the values found in phase 1 again, and fill gaps with no-ops (P4).
+
+        Then propose the barrier, an entry that repeats the current membership and serves like a new Raft leader's
+        no-op.
+        """
         assert self.role is Role.CATCHING_UP, self.role
         assert learned_through >= self.catch_up_through, (learned_through, self.catch_up_through)
         self._become(Role.LEADING)
@@ -199,7 +206,7 @@ class Proposer:
 
     @property
     def can_change_members(self) -> bool:
-        """Whether the barrier slot is chosen and no other membership change is pending (M1)."""
+        """Whether this leader may change the membership: its first entry is chosen, and no change is pending (M1)."""
         return self.is_settled and not self.stop_slot and not self.inflight.is_outrun
 
     def change_members(self, membership: Membership) -> None:
@@ -308,14 +315,17 @@ class Proposer:
         self._reset()
 
     def end_era(self) -> None:
-        """End the ballot because its membership has ended (M2). Queued submissions stay for the next ballot."""
+        """End the ballot because the membership has changed (M2). Queued submissions stay for the next ballot."""
         if self.is_stopped:
             assert self.inflight.next_slot == self.stop_slot + 1, (self.inflight.next_slot, self.stop_slot)  # M2
         self._become(Role.FOLLOWING)
         self._reset()
 
     def drop_waiting(self, was: Role, reason: str) -> None:
-        """Drop the submissions that ``end_era`` kept, because no new ballot follows. They are never applied."""
+        """Drop the submissions that stayed queued across a membership change, because no new ballot follows.
+
+        They are never applied.
+        """
         assert self.role is Role.FOLLOWING, self.role
         dropped = self._waiting.close()
         self._outbox.notice(

@@ -6,7 +6,7 @@ methods. Invariants:
 - Log positions never decrease, and ``chosen_through`` never exceeds ``received_through`` (P7, P8). A decrease would
   reopen a chosen slot and let a proposal overwrite it (P5).
 - A node that cannot trust its disk does not vote (P9, P10).
-- A node votes only in the ballots of its membership's era (M3, M6).
+- A node votes only in the ballots of its current membership (M3, M6).
 """
 
 from __future__ import annotations
@@ -82,7 +82,10 @@ class LocalState(Monotonic):
 
     @property
     def _foreign_reason(self) -> str:
-        """Why this node must abstain if the log names another data directory for it, whose promises it lacks (M7)."""
+        """Why this node must not vote if the membership records a different data directory id for it; else empty.
+
+        This directory lacks the promises that the recorded one made (M7).
+        """
         known = self.membership.described_as(self.node).incarnation
         if not known or not self.incarnation or known == self.incarnation:
             return ""
@@ -108,7 +111,7 @@ class LocalState(Monotonic):
             assert self.compacted_through <= slot <= chosen_through, self.damaged
 
     def on_rollback_suspected(self, *, is_doubted: bool) -> None:
-        """Suspend or resume voting while a disk rollback is suspected. Unlike abstaining, this is temporary (P9)."""
+        """Suspend voting while this node's disk is suspected of a rollback, or resume when the suspicion ends (P9)."""
         self._is_doubted = is_doubted
         self.is_voting = self._may_vote
 
@@ -117,7 +120,7 @@ class LocalState(Monotonic):
         self.is_voting = self._may_vote
 
     def on_abstained(self, reason: str) -> None:
-        """Abstain from now on, under every membership (P9)."""
+        """Stop voting until this process exits, whatever the membership, because the disk cannot be trusted (P9)."""
         self._damaged_reason = self.abstain_reason = reason
         self.is_voting = self._may_vote
 

@@ -1,7 +1,8 @@
-"""Collects the effects of one turn. The roles add to the outbox, and ``Replica.take_effects`` empties it.
+"""Collects the messages, log writes and other effects of one event-loop iteration (a *turn*).
 
-A message that depends on a log write is never released before that write is durable (P1). A node's messages to itself
-follow the same rule, but never leave the core.
+The Paxos roles add to the outbox, and ``Replica.take_effects`` empties it. A message that depends on a log write is
+never sent before that write is durable (P1). A node's messages to itself follow the same rule, but never leave the
+core.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class Size(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outbox:
-    """A mutable buffer for the effects of the current turn."""
+    """A mutable buffer for the messages, log writes and other effects of the current event-loop iteration."""
 
     def __init__(self, node: NodeId, membership_version: int = 0) -> None:
         self.node = node
@@ -61,18 +62,21 @@ class Outbox:
         self.notices: list[Notice] = []
 
     def send(self, target: NodeId, message: Message) -> None:
-        """Queue a message that depends on no write. A message to this node itself is delivered in the same turn."""
+        """Queue a message that need not wait for a log write. A message to self is delivered in this iteration."""
         if target == self.node:
             self.local.append(message)
         else:
             self.sends.append(Outbound(target, message))
 
     def send_after_write(self, target: NodeId, message: Message) -> None:
-        """Queue a message to be sent once all writes up to and including this turn's are durable (P1)."""
+        """Queue a message to be sent once all log writes so far, including this iteration's, are durable (P1)."""
         self.after_write.append(Outbound(target, message))
 
     def take_own(self) -> list[Message]:
-        """Remove and return this node's after-write messages to itself, unless this turn has something to write."""
+        """Remove and return this node's messages to itself that were queued to follow a log write.
+
+        If this event-loop iteration has something to write, they must keep waiting, and the result is empty.
+        """
         if self.needs_write():
             return []
         own = [outbound.message for outbound in self.after_write if outbound.target == self.node]
@@ -91,7 +95,7 @@ class Outbox:
         self.chosen_through = max(self.chosen_through or chosen_through, chosen_through)
 
     def store_membership(self, membership: Membership) -> None:
-        """Add a chosen membership to this turn's write, if it is newer than all that were stored before."""
+        """Add a chosen membership to the next log write, if it is newer than all that were stored before."""
         if membership.version > self._membership_version:
             self._membership_version = membership.version
             self.membership = membership
@@ -135,7 +139,7 @@ class Outbox:
         )
 
     def needs_write(self) -> bool:
-        """Return whether this turn needs a log write. A new commit position alone waits for the next write."""
+        """Return whether this event-loop iteration needs a log write. A new commit position alone can wait."""
         return bool(self.records) or self.promise is not None or self.membership is not None
 
     def take_write(self) -> LogWrite:

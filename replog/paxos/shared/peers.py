@@ -107,7 +107,10 @@ class Peer:
 
     @property
     def is_answer_arriving(self) -> bool:
-        """Whether an arriving large message may be, or may be delaying, the reply to the last catch-up request."""
+        """Whether the reply to the last catch-up request may still come: a large message is arriving from the peer.
+
+        That message may be the reply, or may be delaying it.
+        """
         return self.arriving_rounds > 0 and self.requested_round >= self.dropped_before
 
     def is_receiving(self, sent_in: int) -> bool:
@@ -115,7 +118,10 @@ class Peer:
         return not self.is_link_closed and self.taken_before <= sent_in
 
     def snapshot_source_rank(self) -> tuple[bool, Slot, NodeId]:
-        """Return the peer's rank as a snapshot source. A peer that stopped applying may be unable to send one."""
+        """Return a sort key for choosing a snapshot source: responsive peers first, then the highest applied slot.
+
+        A peer that has stopped applying may be unable to send a snapshot.
+        """
         return (not self.is_silent, self.applied_through or BEFORE_LOG, self.node)
 
     def remembered(self, incarnation: bytes) -> Watermark:
@@ -129,7 +135,7 @@ class Peer:
             self.arriving_rounds -= 1
 
     def is_led_by(self, ballot: Ballot, round_heard: int) -> bool:
-        """Return whether the peer's reply in this round, or else its own heartbeat, says that it follows ``ballot``."""
+        """Return whether the peer follows ``ballot``, by its reply in this round or else its own heartbeat."""
         if self.reply is not None and self.heard_round == round_heard:
             return self.reply.promise == ballot and self.reply.is_voting
         return self.follows == ballot and self.follows_round == round_heard
@@ -230,9 +236,10 @@ class Peers(dict[NodeId, Peer]):
         return self.guests[node], gone
 
     def remembered(self, node: NodeId, incarnation: bytes) -> Watermark:
-        """Return the watermark that ``node`` has reported, or an empty one for a non-member.
+        """Return the highest slot and promise that ``node`` has reported, to detect a rollback of its disk.
 
-        ``incarnation`` is the data directory id under which the node was admitted.
+        The result is empty for a non-member. ``incarnation`` is the data directory id that this node knows for
+        ``node``.
         """
         return self[node].remembered(incarnation) if node in self else EMPTY_WATERMARK
 
@@ -242,7 +249,10 @@ class Peers(dict[NodeId, Peer]):
             peer.lacks.clear()
 
     def keep_lacking(self, above: Slot, damaged: frozenset[Slot]) -> None:
-        """Trim each peer's ``lacks`` to the slots that are still needed: those after ``above`` or in ``damaged``."""
+        """Trim the notes of which slots each peer cannot send to the slots that this node still needs.
+
+        Those are the slots after ``above`` and the corrupt ones in ``damaged``.
+        """
         for peer in self.members_and_guests:
             if peer.lacks:
                 peer.lacks = {slot for slot in peer.lacks if slot > above or slot in damaged}
@@ -252,7 +262,7 @@ class Peers(dict[NodeId, Peer]):
         return [peer for peer in self.members_and_guests if peer.chosen_through >= slot and not peer.is_link_closed]
 
     def answering(self, slot: Slot) -> list[Peer]:
-        """Return the peers of ``ahead(slot)`` that answered a heartbeat in this round or the previous one."""
+        """Return the peers that know ``slot`` to be chosen and answered a heartbeat in the last two rounds."""
         return [peer for peer in self.ahead(slot) if peer.reply and peer.heard_round >= peer.asked_round - 1]
 
     def are_without(self, slot: Slot) -> bool:

@@ -1,7 +1,7 @@
 """Tracks the log writes that are not durable yet, and the messages that wait for each of them.
 
-A message can depend on a write of an earlier turn. It is then held here until that write is durable (P1). The node's
-own vote waits in the same way as a vote for a peer.
+A message can depend on a write of an earlier event-loop iteration. It is then held here until that write is durable
+(P1). The node's own vote waits in the same way as a vote for a peer.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ class PendingWrites:
         return now_s - self._pending[0].asked_at_s if self._pending else 0.0
 
     def enter(self, outbox: Outbox, now_s: float) -> tuple[int, LogWrite | None, list[Outbound]]:
-        """Register this turn's write. Return its ticket (or 0), the write, and the messages that wait for it."""
+        """Register this iteration's log write. Return its ticket (a serial number, or 0), the write, and its messages.
+
+        Those messages may be sent only once the write is durable.
+        """
         needs_write = outbox.needs_write()
         if not needs_write and not outbox.after_write:
             return 0, None, []

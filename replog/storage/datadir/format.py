@@ -91,7 +91,7 @@ _FORMATTED_ENTRIES = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE}
 
 
 def is_unused(path: Path) -> bool:
-    """Return whether ``path`` is fully or partly formatted and no node has ever run on it."""
+    """Return whether the directory ``path`` is fully or partly formatted but never used, so it is safe to clear."""
     names = {entry.name for entry in path.iterdir()} if path.is_dir() else set()
     if LOG_FOLDER not in names or not names <= _FORMATTED_ENTRIES:
         return False  # a node that has run leaves a lock file and a state directory

@@ -81,7 +81,10 @@ def found_cluster(
 
 @contextmanager
 def _restoring(path: Path) -> Iterator[None]:
-    """Provide an empty directory that has the ``founding`` marker during the block. Empty it if the block fails."""
+    """Provide an empty directory for a restore, with a marker file that blocks node startup during the block.
+
+    If the block fails, the directory is emptied again.
+    """
     make_folder(path)
     with _locked(path):
         _clear(path)

@@ -1,4 +1,4 @@
-"""The ``genesis`` file, which identifies the first batch in the cluster's log.
+"""The ``genesis`` file, which holds the genesis: a fingerprint of the first batch in the cluster's log.
 
 The genesis distinguishes two clusters that have the same name (``paxos.cluster_identity``). It is normally in the log
 or the state. But a joining node has neither, and a node whose state was removed may have a compacted log. Without this
@@ -21,7 +21,10 @@ GENESIS_FILE: Final = GENESIS_KEY.decode()
 
 
 def read_genesis_file(path: Path) -> bytes:
-    """Return the contents of the directory's ``genesis`` file, or ``b""`` if the file is missing or unreadable."""
+    """Return the genesis (the fingerprint of the cluster's first log batch) stored in a data directory's file.
+
+    Returns ``b""`` if the file is missing or unreadable.
+    """
     try:
         return unseal(GENESIS_KEY, (path / GENESIS_FILE).read_bytes())
     except (Damaged, OSError):
@@ -29,12 +32,15 @@ def read_genesis_file(path: Path) -> bytes:
 
 
 def note_genesis(path: Path, genesis: bytes) -> None:
-    """Durably write the directory's ``genesis`` file, unless ``genesis`` is empty. Raises ``OSError``."""
+    """Durably write ``genesis``, the fingerprint of the cluster's first log batch, to its file in the data directory.
+
+    Does nothing if ``genesis`` is empty. Raises ``OSError``.
+    """
     if genesis and genesis != read_genesis_file(path):
         write_durably(path / GENESIS_FILE, seal(GENESIS_KEY, genesis))
 
 
 def copy_genesis_to_state(path: Path, state: StateStore) -> None:
-    """Copy the genesis from the directory's ``genesis`` file into ``state``, if the state has none."""
+    """Copy the fingerprint of the cluster's first log batch from the ``genesis`` file to ``state``, if it has none."""
     if state.get_record(GENESIS_KEY) is None and (genesis := read_genesis_file(path)):
         state.put_record(GENESIS_KEY, genesis)

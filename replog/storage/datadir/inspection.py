@@ -57,7 +57,7 @@ class LogReport:
     """A point-in-time summary of ``log/``. A field whose record is corrupt is None, and ``problems`` says why.
 
     Attributes:
-        distrust: The stored reason why the node abstains; empty if it votes.
+        distrust: The stored reason why the node has stopped voting; empty if it votes.
         slot_count: The number of slots in the log.
         accepted_count: The number of slots above ``chosen_through``.
         journal_bytes: The size of the write-ahead journal; 0 if the log needs none.
@@ -149,7 +149,10 @@ def is_sound(path: Path) -> bool:
 
 
 def read_genesis_of(directory: Path) -> bytes:
-    """Return the cluster's genesis from the log, the state or the ``genesis`` file; ``b""`` if none has it."""
+    """Return the genesis (the fingerprint of the cluster's first log batch) from the log, the state or its own file.
+
+    Returns ``b""`` if none of them has it.
+    """
     try:
         with open_pinned_log(directory / LOG_FOLDER) as log:
             genesis = log.genesis()
@@ -283,7 +286,7 @@ def _log_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Finding
 
 
 def _runs(slots: Sequence[Slot]) -> Iterator[str]:
-    """Describe consecutive slots as ranges, because one bad disk block can hold hundreds of slots."""
+    """Format corrupt slot numbers as ranges for a report, because one bad disk block can hold hundreds of slots."""
     for _, run in groupby(enumerate(slots), lambda one: one[1] - one[0]):
         (_, first), *others = run
         yield f"slots {first} to {others[-1][1]}" if others else f"slot {first}"

@@ -28,7 +28,9 @@ _KEY: Final = PEERS_FILE.encode()
 
 
 class KnownPeers:
-    """The incarnations of all peers seen so far, stored in the data directory ``path``.
+    """A durable record of each peer's data directory id (incarnation), used to refuse a peer that was reformatted.
+
+    The record is a file in the data directory ``path``.
 
     Raises:
         StorageError: The file is corrupt, or cannot be read or fsynced.
@@ -40,10 +42,10 @@ class KnownPeers:
         self._incarnations = self._read()
 
     def refusal_of(self, node: NodeId, incarnation: bytes) -> str:
-        """Return the reason to refuse a peer, or ``""`` to admit it. A new peer's incarnation is stored durably.
+        """Check a connecting peer's data directory id. Return the reason to refuse the peer, or ``""`` to accept it.
 
-        A new peer is refused while a lack of disk space or another resource prevents storing it. Raises
-        ``StorageError`` if the disk fails.
+        A new peer's id is stored durably. The peer is refused while a lack of disk space or another resource prevents
+        that. Raises ``StorageError`` if the disk fails.
         """
         known = self._incarnations.get(node)
         if known is None:
@@ -62,11 +64,14 @@ class KnownPeers:
         return ""
 
     def incarnation_of(self, node: NodeId) -> bytes:
-        """Return the stored incarnation of a peer, or ``b""`` if the peer has never connected."""
+        """Return the stored data directory id (incarnation) of a peer, or ``b""`` if the peer has never connected."""
         return self._incarnations.get(node, b"")
 
     def note_genesis(self, genesis: bytes) -> None:
-        """Write the ``genesis`` file. Disk errors are ignored, because the node can run without the file."""
+        """Save the fingerprint of the cluster's first log batch in the ``genesis`` file.
+
+        Disk errors are ignored, because the node can run without the file.
+        """
         with suppress(OSError):
             note_genesis(self._path.parent, genesis)
 

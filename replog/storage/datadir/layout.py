@@ -84,7 +84,7 @@ _REPLACE = 'keep the directory for inspection and see "replace a dead node" in d
 
 
 def format_directory(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
-    """Format ``path`` for ``node`` of ``cluster``, and return its identity, which has a new incarnation.
+    """Format ``path`` for ``node`` of ``cluster``, and return its identity, with a new random directory id.
 
     Args:
         path: The directory, which must be empty or absent.
@@ -247,10 +247,10 @@ class DataDirectory:
         self._lock.release()
 
     def _renew_origin(self) -> None:
-        """Rewrite the ``origin`` file at startup and shutdown, so that earlier copies are recognised as stale.
+        """Rewrite the ``origin`` file, which detects copies of the directory, so that earlier copies count as stale.
 
-        Write errors such as a full disk are ignored. If the log was rolled back, the file is left alone, so that it
-        still shows how far the log had advanced.
+        This runs at startup and shutdown. Write errors such as a full disk are ignored. If the log was rolled back, the
+        file is left alone, so that it still shows how far the log had advanced.
         """
         if self._failure is not None:
             with suppress(OSError):
@@ -317,7 +317,7 @@ def write_origin(path: Path) -> None:
 
 
 def _transaction_of(log_path: Path) -> int:
-    """Return the log's last transaction number, or 0 if its root pages are corrupt (opening the log reports that)."""
+    """Return the log's last LMDB transaction number, or 0 if its meta pages are corrupt (opening reports that)."""
     with log_path.open("rb") as file:
         try:
             return newest_transaction(
@@ -349,10 +349,13 @@ def _inode(descriptor: int) -> bytes:
 
 
 def _refuse_copy(path: Path) -> str:
-    """Raise ``Refused`` if the directory is a copy. Return a reason to abstain if the log was rolled back, or ``""``.
+    """Raise ``Refused`` if the data directory is a copy, because a copy may lack promises that the node made later.
 
-    A missing ``origin`` file means that the operator has confirmed this copy to be the only one. The reason is returned
-    at every start until the log has stored it.
+    A missing ``origin`` file means that the operator has confirmed this copy to be the only one.
+
+    Returns:
+        The reason why the node must stop voting if its log was rolled back, or ``""``. The reason is returned at every
+        start until the log has stored it.
     """
     origin_path = path / ORIGIN_FILE
     if not (path / LOG_FOLDER / DATA_FILE).is_file():
@@ -371,9 +374,10 @@ def _refuse_copy(path: Path) -> str:
 
 
 def compare_origin(path: Path) -> None:
-    """Raise ``Refused`` if the ``origin`` file shows that the directory is a copy or was overwritten with one.
+    """Raise ``Refused`` if the data directory is a copy or was overwritten with one.
 
-    Raises ``FileNotFoundError`` if there is no ``origin`` file.
+    This compares the directory with the inodes recorded in its ``origin`` file. Raises ``FileNotFoundError`` if there
+    is no such file.
     """
     origin_path = path / ORIGIN_FILE
     log_path = path / LOG_FOLDER / DATA_FILE

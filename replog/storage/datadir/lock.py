@@ -58,7 +58,7 @@ class DirectoryLock:
 
 
 def _try_lock(descriptor: int) -> bool:
-    """Try to take the lock. Retry briefly, so that a concurrent ``holder_of`` cannot make a node's start fail."""
+    """Try to take the directory lock. Retry briefly, because a read-only tool may hold it for an instant to test it."""
     for pause_s in (0.0, 0.01, 0.05):
         time.sleep(pause_s)
         with suppress(BlockingIOError):
@@ -68,7 +68,7 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def _holder(descriptor: int) -> tuple[str, str]:
-    """Return the ids of the process that holds the lock and the one that took it; a child may have inherited it."""
+    """Return the pid of the lock's holder and the pid that took the lock. They differ if a child inherited it."""
     taker = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
     holders = _processes_with(os.fstat(descriptor))
     return (taker if taker in holders or not holders else holders[0]), taker

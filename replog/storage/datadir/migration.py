@@ -50,7 +50,7 @@ _SESSION_PREFIX: Final = b"session/"
 
 @attrs.frozen
 class Migration:
-    """The position of a data directory at the time of its migration.
+    """How far a data directory's state and log had advanced when it was migrated from the first release's format.
 
     Attributes:
         applied_through: The last slot in the state on disk.
@@ -62,7 +62,7 @@ class Migration:
 
 
 def is_first_release(path: Path) -> bool:
-    """Return whether the directory ``path`` still needs the migration. Only reads; False if it cannot be read."""
+    """Return whether the data directory ``path`` still has the first release's format; False if it is unreadable."""
     try:
         version = format_of((path / IDENTITY_KEY.decode()).read_bytes())
         if version is None:  # the file is corrupt, and the log has a copy
@@ -79,7 +79,7 @@ def began_in_first_release(path: Path) -> bool:
 
 
 def refuse_first_release(path: Path) -> None:
-    """Raise ``Refused`` if the directory ``path`` still needs the migration."""
+    """Raise ``Refused`` if the data directory ``path`` still has the on-disk format of replog's first release."""
     if is_first_release(path):
         raise Refused(
             f"{path} was written by the first release of replog (log format {FIRST_RELEASE_FORMAT}); nothing was "
@@ -89,7 +89,9 @@ def refuse_first_release(path: Path) -> None:
 
 
 def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
-    """Run steps 1 and 2 on the locked directory ``path``.
+    """Start migrating the locked data directory ``path``: write the ``migrated`` file and convert the state.
+
+    The log and the ``identity`` file are upgraded afterwards, when the log is opened.
 
     Raises:
         Lacking: The disk is full, or the process lacks another resource.
@@ -123,7 +125,11 @@ def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
 
 
 def _convert_state(state: StateEnvironment, *, installed_through: Slot) -> None:
-    """Drop the old digest and the kept replies, start the replay phase and raise the format, in one transaction."""
+    """Convert a state from the first release's format to the current one, in one transaction.
+
+    This drops the old state digest and the sessions' cached replies, and marks the state as still replaying the first
+    release's log slots.
+    """
     records = {FIRST_RELEASE_KEY: REPLAYING}
     start: bytes | None = b""
     while start is not None:

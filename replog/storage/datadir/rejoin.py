@@ -53,7 +53,7 @@ class RejoinMarker(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         was: The old node's id.
-        was_incarnation: The old node's incarnation.
+        was_incarnation: The old node's random data directory id.
         was_voter: Whether the old node was a voter.
         identity: The new identity, encoded.
     """
@@ -111,7 +111,10 @@ class RejoiningDirectory:
         return decode_identity(self.becoming.identity)
 
     def note(self, node: NodeId, membership: Membership) -> None:
-        """Write the ``rejoin`` marker for the new id ``node``, which blocks startup. Raises ``StorageError``."""
+        """Begin a rejoin under the new node id ``node``, by writing the marker file that blocks startup until it ends.
+
+        Raises ``StorageError``.
+        """
         owner = self.owner
         identity = Identity(owner.cluster, node, secrets.token_bytes(16), membership)
         was_voter = membership.is_voter(owner.node)
@@ -121,7 +124,7 @@ class RejoiningDirectory:
         self.becoming = becoming
 
     def withdraw(self) -> None:
-        """Remove the ``rejoin`` marker, leaving the current identity in place. Raises ``StorageError``."""
+        """Cancel the rejoin: remove its marker file and keep the current identity. Raises ``StorageError``."""
         with _disk_errors(self.path):
             (self.path / REJOIN_FILE).unlink(missing_ok=True)
             fsync_directory(self.path)
@@ -132,7 +135,7 @@ class RejoiningDirectory:
 
         Args:
             membership: The membership that includes the new node as a learner.
-            genesis: The cluster's genesis, if known (see ``storage.datadir.genesis``).
+            genesis: The fingerprint of the cluster's first log batch, if known.
 
         Raises:
             StorageError: The directory cannot be written.

@@ -22,12 +22,12 @@ _T = TypeVar("_T", bound=msgspec.Struct)
 
 
 def beginning_of(kind: str) -> bytes:
-    """Return the prefix that every file of this kind starts with, in any version."""
+    """Return the magic prefix that every backup or archive file of the given kind starts with, in any version."""
     return f"replog {kind} ".encode()
 
 
 def encode_page(kind: str, version: int, facts: msgspec.Struct) -> bytes:
-    """Encode the header page for a file of this kind."""
+    """Encode the header page of a backup or archive file: a title line, a line of JSON and their SHA-256."""
     text = b"%s%d\n" % (beginning_of(kind), version) + msgspec.json.encode(facts) + b"\n"
     page = text + hashlib.sha256(text).hexdigest().encode() + b"\n"
     assert len(page) <= PAGE_BYTES, len(page)

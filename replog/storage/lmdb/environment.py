@@ -48,7 +48,7 @@ def whole_pages(size: int) -> int:
 
 
 def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
-    """Complete an interrupted commit by writing its root page. Safe against crashes. Raises ``StorageError``."""
+    """Complete an interrupted LMDB commit by writing its meta page. Safe against crashes. Raises ``StorageError``."""
     try:
         descriptor = os.open(data_path, os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -148,7 +148,10 @@ def locked_directory(path: Path, kind: int) -> Iterator[None]:
 
 
 def _lock(descriptor: int, kind: int) -> None:
-    """Wait for a shared lock indefinitely, but give up on an exclusive one: a stopped reader must not block a node."""
+    """Take the flock on an LMDB directory, waiting indefinitely for a shared lock but not for an exclusive one.
+
+    The exclusive attempt gives up, because a suspended reader process must not block a node.
+    """
     if kind == fcntl.LOCK_SH:
         fcntl.flock(descriptor, kind)
         return
@@ -208,7 +211,7 @@ def begin_reading(env: lmdb.Environment, tree: Any = None, *, buffers: bool = Fa
 
 
 def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable[[], int] = lambda: 0) -> _T:
-    """Call ``begin``, and retry for about half a second while LMDB's reader table has no entry for this process."""
+    """Call ``begin``, and retry for about half a second while LMDB cannot give this process a reader slot."""
     reason = ""
     for _try in range(_FULL_TRIES):
         try:

@@ -76,7 +76,10 @@ class Root:
     transaction: int
 
     def finished_as(self, transaction: int, last_page: int) -> UnfinishedCommit:
-        """Return the write that makes this root page commit ``transaction``, whose tree it already points to."""
+        """Return the file write that completes an interrupted commit, by setting this meta page's transaction number.
+
+        The page must already point to the tree of ``transaction``.
+        """
         return UnfinishedCommit(transaction, self.page * self.page_size + _END_AT, _END.pack(last_page, transaction))
 
 

@@ -55,7 +55,7 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
 
 
 def _used_bytes(descriptor: int) -> int:
-    """Return the size of the part of an LMDB file that both root pages cover, or 0 if they are corrupt."""
+    """Return how many bytes of an LMDB file are committed according to both meta pages; 0 if they are corrupt."""
     try:
         roots = read_roots(lambda offset, length: os.pread(descriptor, length, offset), os.fstat(descriptor).st_size)
     except (Damaged, OSError):

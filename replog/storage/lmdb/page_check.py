@@ -51,9 +51,10 @@ class LeafShapes:
         self._records = 0
 
     def keys_of(self, data: bytes, at: int, number: int) -> tuple[bytes, ...] | None:
-        """Return the keys of the leaf at offset ``at`` of ``data``, in the leaf's logical order.
+        """Return the keys of the LMDB leaf page at offset ``at`` of ``data`` in order, using a cached layout.
 
-        Returns None if the leaf's shape is not cached, or if its page number is not ``number``.
+        Returns None if no valid leaf with the same record layout was seen before, or if the page number is not
+        ``number``.
         """
         shape = self._shapes.get(data[at + _SHAPE_AT : at + data[at + _LOWER_AT] + 256 * data[at + _LOWER_AT + 1]])
         if shape is None:
@@ -63,7 +64,7 @@ class LeafShapes:
         return keys_among(fields) if fields[0] == number and fields[1::2] == headers else None
 
     def learn(self, page: bytes, starts: Sequence[int], keys: Sequence[bytes]) -> None:
-        """Cache the shape of a valid leaf without overflow values, given its record offsets and keys."""
+        """Cache the record layout of a valid leaf page without overflow values, to check similar pages faster."""
         if len(starts) < 2 or self._records >= _RECORDS_MAX:
             return
         self._records += len(starts)
@@ -135,9 +136,9 @@ def check_pages(read: Read, size: int, layout: Layout) -> PageReport:
 
 
 def check_roots(read: Read, size: int, layout: Layout) -> UnfinishedCommit | None:
-    """Check only the root pages and their main trees, and return a commit that needs completing, if any.
+    """Check only an LMDB file's two meta pages and their main trees. Return an interrupted commit to complete, if any.
 
-    This confirms which root page is the newest, in a time that does not depend on the file size. All pages are checked
+    This confirms which meta page is the newest, in a time that does not depend on the file size. All pages are checked
     only if a commit is unfinished or the file ends before its last page.
     """
     check = _Check(read, size, layout)
@@ -172,7 +173,7 @@ def _runs(numbers: Sequence[int], count_max: int) -> Iterator[range]:
 
 
 class _Check:
-    """One structural check of one LMDB file."""
+    """The state of one page-by-page corruption check of an LMDB file, including which pages were found in use."""
 
     def __init__(self, read: Read, size: int, layout: Layout) -> None:
         self._read = read
@@ -191,7 +192,10 @@ class _Check:
         return PageReport(self.page_size, newest.transaction, newest.last_page, live, free, entries, unfinished)
 
     def check_roots(self) -> UnfinishedCommit | None:
-        """Check each root page against the position record in its tree, and return an unfinished commit, if any."""
+        """Check that each LMDB meta page has the same transaction number as the tree that it points to.
+
+        Returns an interrupted commit that needs completing, if any.
+        """
         newest = self._newest
         if (found := self._transaction_under(newest)) != newest.transaction:
             raise self._misnamed(newest, found)
@@ -211,7 +215,7 @@ class _Check:
             raise Damaged(f"the LMDB file is truncated: it has {self._size} bytes, but its last page ends at {end}")
 
     def records_from(self, name: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Implement the module-level function ``records_from``."""
+        """Yield the (key, data) of the sub-database ``name`` from ``start`` on, checking each page that is read."""
         self._used = bytearray(self._newest.last_page + 1)
         tree = self._named_trees(self._newest).get(name)
         if tree is None:
@@ -237,7 +241,10 @@ class _Check:
         return entries, live, self._walk_free(root)
 
     def _check_older(self, newest: Root, older: Root) -> UnfinishedCommit | None:
-        """Check that the older root page points to the previous tree, or to a complete tree of an unfinished commit."""
+        """Check that LMDB's older meta page points to the previous commit's tree, or to that of an interrupted commit.
+
+        In the second case, the tree must be complete.
+        """
         file_pages = self._size // self.page_size
         found = self._transaction_under(attrs.evolve(older, last_page=file_pages))
         if found == older.transaction:
@@ -256,7 +263,7 @@ class _Check:
         return Damaged(f"root page {root.page} says transaction {root.transaction}, its tree says {found}")
 
     def _transaction_under(self, root: Root) -> int:
-        """Return the transaction number in the position record of the tree under ``root``."""
+        """Return the transaction number that is recorded inside the tree under the LMDB meta page ``root``."""
         self._used = bytearray(root.last_page + 1)
         transaction = None
         for key, flags, data in self._records(root.main, "main"):
@@ -438,7 +445,7 @@ class _Walk:
         return nodes
 
     def check_counts(self) -> None:
-        """Compare the counted pages and records with the tree's descriptor. Call this after a full traversal."""
+        """Raise ``Damaged`` if the page and record counts of a full traversal differ from those that LMDB stored."""
         tree, counted = self._tree, (self._branch_pages, self._leaf_pages, self._overflow_pages, self._entries)
         expected = (tree.branch_pages, tree.leaf_pages, tree.overflow_pages, tree.entries)
         if counted != expected:
@@ -503,7 +510,10 @@ class _KeyWalk(_Walk):
         self._shapes = LeafShapes()
 
     def run(self) -> None:
-        """Check every leaf. This is the hot loop: a leaf of a cached shape with ordered keys costs a single call."""
+        """Check every leaf page of the sub-database for corruption.
+
+        This is the hot loop: a leaf with ordered keys and an already seen record layout costs a single call.
+        """
         keys_of, is_before, size = self._shapes.keys_of, operator.lt, self._check.page_size
         for children, bounds in self.leaf_groups():
             between = pairwise(bounds)

@@ -167,7 +167,7 @@ def _check_roots(descriptor: int) -> None:
 
 
 def _reader(descriptor: int) -> Read:
-    """Return a function that reads the file, serving the root pages from a copy taken now."""
+    """Return a function that reads the LMDB file, with its two meta pages frozen now so later commits are not seen."""
     roots = os.pread(descriptor, _ROOT_PAGES_BYTES, 0)
 
     def read(offset: int, length: int) -> bytes:

@@ -63,8 +63,8 @@ class LogEnvironment:
 
     Attributes:
         slots: The handle of the sub-database of slots.
-        position: The position record of the last transaction.
-        distrust: Why the node must abstain, if the log's identity record is corrupt (P10); otherwise empty.
+        position: How far the log is written, chosen and compacted, as of the last transaction.
+        distrust: Why the node must stop voting, if the log's identity record is corrupt (P10); otherwise empty.
     """
 
     env: lmdb.Environment
@@ -133,7 +133,10 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
 
 
 def _upgrade_format(env: lmdb.Environment, data_path: Path, identity: Identity, position: Position) -> None:
-    """Upgrade the identity and position records in one transaction (J19). Older releases then refuse the log."""
+    """Raise the log's on-disk format version in one transaction (J19). Older releases then refuse the log.
+
+    Only the identity and position records are rewritten.
+    """
     try:
         with env.begin(write=True) as transaction:
             transaction.put(IDENTITY_KEY, encode_identity(identity))
@@ -147,7 +150,10 @@ def _upgrade_format(env: lmdb.Environment, data_path: Path, identity: Identity, 
 
 
 def _identity_in(data_path: Path, stored: bytes | None, expected: Identity | None) -> tuple[Identity, str]:
-    """Return the log's identity, and a reason to abstain if its identity record is corrupt (otherwise ``""``)."""
+    """Return the cluster and node identity of the log, and the reason why the node must stop voting, or ``""``.
+
+    There is such a reason if the log's identity record is corrupt.
+    """
     try:
         identity = decode_identity(stored)
     except Damaged as error:

@@ -37,14 +37,14 @@ class WriterStatistics(msgspec.Struct, frozen=True):
     """Counters of the log writer since its creation.
 
     Attributes:
-        commits: Groups made durable, each by one call of the store.
-        writes: Writes in those groups, one per driver iteration. The excess over ``commits`` is the gain of group
+        commits: Batches of writes made durable, each by one call of the store.
+        writes: Writes in those batches, one per event-loop iteration. The excess over ``commits`` is the gain of group
             commit.
         records: Accepted values stored.
         record_bytes: The total size of those values.
         compactions: Transactions that only deleted slots.
         checkpoints: Transactions that copied journaled writes into LMDB.
-        waits_for_space: How often a group had to wait because the disk was full.
+        waits_for_space: How often a batch had to wait because the disk was full.
         latencies_us: The histogram of commit latencies.
     """
 
@@ -66,7 +66,7 @@ class Submitted(msgspec.Struct, frozen=True, gc=False):
 
 
 class InstallFloor(msgspec.Struct, frozen=True, gc=False):
-    """A queued call of ``LogStore.install_floor``, which runs in order with the writes."""
+    """A queued job that moves the log's compaction point after a snapshot install. It runs in order with the writes."""
 
     through: Slot
     membership: Membership
@@ -74,7 +74,7 @@ class InstallFloor(msgspec.Struct, frozen=True, gc=False):
 
 
 class Abstention(msgspec.Struct, frozen=True, gc=False):
-    """A call of ``LogStore.abstain``, in order with the writes."""
+    """A queued job that durably records that this node must stop voting. It runs in order with the writes."""
 
     reason: str
 
@@ -90,13 +90,13 @@ class Shutdown(msgspec.Struct, frozen=True, gc=False):
 
 
 class Group(msgspec.Struct, frozen=True, gc=False):
-    """Writes that become durable together, by one call of the store."""
+    """A batch of log writes that become durable together, by one call of the store (group commit)."""
 
     submitted: list[Submitted]
 
     @property
     def writes(self) -> list[LogWrite]:
-        """The group's writes, in submission order."""
+        """The log writes of this group commit, in submission order."""
         return [submitted.write for submitted in self.submitted]
 
 
@@ -188,7 +188,7 @@ class GroupCommit:
             return None
 
     def begin(self, job: Job) -> Work:
-        """Return the work for ``job``. A write is grouped with the writes queued behind it."""
+        """Return the work for a dequeued job. A write is batched with the writes behind it (group commit)."""
         return self._gather(job) if isinstance(job, Submitted) else job
 
     def _gather(self, first: Submitted) -> Group:
@@ -227,7 +227,7 @@ class GroupCommit:
 
     @property
     def _has_written_a_step(self) -> bool:
-        """Whether as much was written since the last compaction step as one step deletes."""
+        """Whether compaction is due under load: as much was written since the last step as one step deletes."""
         return (
             self._records_since_compaction >= self._compaction_slots_max or self._bytes_since_compaction >= _STEP_BYTES
         )

@@ -23,7 +23,7 @@ class Identity(msgspec.Struct, frozen=True):
     Attributes:
         cluster: The 16-byte cluster id, equal on all members.
         node: The id of the node.
-        incarnation: 16 random bytes, generated each time a directory is formatted (P9).
+        incarnation: The directory's id: 16 random bytes, generated each time a directory is formatted (P9).
         membership: The cluster's initial members.
     """
 
@@ -85,7 +85,7 @@ class DurableLog(Protocol):
         """Return whether space is so low that new commands should be refused. Cheap, and safe from any thread."""
 
     def is_short(self) -> bool:
-        """Return whether space is low enough to drop the slots that are retained only for other nodes and readers.
+        """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers.
 
         This becomes true before ``is_nearly_full``. Cheap, and safe from any thread.
         """

@@ -2,7 +2,7 @@
 
 It stores the promise, the accepted values, the position, the membership and the identity. Data is durable when
 ``write`` returns (P1). A corrupt record is never reported as absent, and corruption outside the chosen slots makes the
-node abstain (P10).
+node stop voting (P10).
 
 Small records are in the main tree and slots in a sub-database, so a transaction touches two leaves and the free list.
 Every transaction writes its own number into the position record, which lets ``storage.lmdb.page_check`` tell an old
@@ -77,7 +77,7 @@ class UnchosenSum:
         self.sum += sum(checksums)
 
     def release(self, through: Slot) -> None:
-        """Remove the slots up to ``through``, which are now chosen."""
+        """Remove the slots up to ``through``, which are now chosen, from the checksum sum of unchosen slots."""
         while self._runs and self._runs[0][0][0] <= through:
             slots, checksums = self._runs.popleft()
             leaving = bisect_right(slots, through)
@@ -87,7 +87,10 @@ class UnchosenSum:
                 self._runs.appendleft((slots[leaving:], checksums[leaving:]))
 
     def _joined_with(self, slots: list[Slot], checksums: list[int]) -> tuple[list[Slot], list[int]]:
-        """Remove all runs and return them merged with the given slots, whose checksums take precedence."""
+        """Merge the given slots with all tracked unchosen slots, and return the result, leaving nothing tracked.
+
+        If a slot is in both, the given checksum takes precedence.
+        """
         newest: dict[Slot, int] = {}
         for run in (*self._runs, (slots, checksums)):
             newest.update(zip(*run, strict=True))
@@ -198,7 +201,7 @@ class LmdbLogStore:
             return self.identity.membership
 
     def distrust_if(self, reason: str, *, is_stored: bool = False) -> None:
-        """Record a reason to abstain, unless one exists. The next write stores it permanently (P10)."""
+        """Record why this node must stop voting, unless a reason exists. The next write makes it durable (P10)."""
         if reason and not self._distrust:
             self._distrust = reason
             self._is_distrust_stored = is_stored
@@ -249,7 +252,7 @@ class LmdbLogStore:
             raise self.failure.of(self.path / DATA_FILE, error) from error
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """Durably store ``writes``, for which space was reserved, and the journal ``mark`` in one transaction.
+        """Durably store ``writes``, for which space was reserved, and the journal position ``mark`` in one transaction.
 
         Raises:
             StorageError: The outcome is unknown, and the store refuses further writes.
@@ -332,7 +335,10 @@ class LmdbLogStore:
             self.compact(floor, slots_max=_DROP_SLOTS_MAX)
 
     def _advance(self, slots: list[Slot], checksums: list[int], chosen_through: Slot) -> Position:
-        """Update the checksum sum of the unchosen slots for a write, and return the resulting position."""
+        """Return the log's position record as it will be after a write.
+
+        This also updates the sum of the unchosen slots' checksums, by which recovery detects a lost record.
+        """
         self._unchosen.store(slots, checksums)
         self._unchosen.release(chosen_through)
         before = self.position
@@ -343,7 +349,7 @@ class LmdbLogStore:
         )
 
     def _promised(self, promise: Ballot | None) -> Promised | None:
-        """Return the promise record to store, or None if neither the promise nor the reason to abstain has changed."""
+        """Return the promise record to store, or None if the promise and the reason to stop voting are unchanged."""
         if promise is None and self._is_distrust_stored:
             return None
         return Promised(self._promise if promise is None else promise, self._distrust)
@@ -393,7 +399,7 @@ class LmdbLogStore:
         return self._space.is_nearly_full()
 
     def is_short(self) -> bool:
-        """Return whether space is low enough to compact retained slots early."""
+        """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers."""
         return self._space.is_short()
 
     @property

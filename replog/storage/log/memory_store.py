@@ -69,7 +69,7 @@ class MemoryLogStore:
         )
 
     def distrust_if(self, reason: str) -> None:
-        """Record a reason to abstain, unless one exists."""
+        """Record why this node must stop voting, unless a reason is already set."""
         self.distrust = self.distrust or reason
 
     def read(self, from_slot: Slot, through: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
@@ -131,13 +131,13 @@ class MemoryLogStore:
         return True
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """Apply ``writes`` and store the journal ``mark``."""
+        """Apply ``writes`` as a checkpoint, and store ``mark``, the journal position that the checkpoint reaches."""
         self._apply(writes)
         self.journal = mark
 
     @property
     def position(self) -> Position:
-        """The log's position, without the transaction number and checksum sum that only LMDB needs."""
+        """How far the log is written, chosen and compacted. The fields that only LMDB needs are not filled in."""
         return Position(
             chosen_through=self.chosen_through,
             compacted_through=self.compacted_through,
@@ -185,7 +185,7 @@ class MemoryLogStore:
         return False
 
     def is_short(self) -> bool:
-        """Return the same as ``is_nearly_full``; the in-memory log has no earlier threshold."""
+        """Return whether space is low enough to compact early. For the in-memory log this equals ``is_nearly_full``."""
         return self.is_nearly_full()
 
     @property

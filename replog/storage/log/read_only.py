@@ -56,7 +56,7 @@ class JournalReport:
     Attributes:
         file_bytes: The size of the journal file; 0 if there is none or none is needed.
         groups: The writes of each record, in order.
-        damage: Why a node that starts with this journal must abstain; otherwise empty.
+        damage: Why a node that starts with this journal must stop voting; otherwise empty.
         refusal: Why a node would refuse to start with this journal; otherwise empty.
     """
 
@@ -118,7 +118,10 @@ class PinnedLog:
         return max([stored, *later], key=lambda membership: membership.version)
 
     def position(self) -> Position:
-        """Return LMDB's position record, ignoring the journal. The structure check has already verified the record."""
+        """Return how far the log in LMDB is written, chosen and compacted, ignoring the journal.
+
+        The structure check has already verified this record.
+        """
         return decode_position(self._transaction.get(POSITION_KEY))
 
     @property
@@ -139,7 +142,7 @@ class PinnedLog:
         return max(last, self._overlay.last_slot) or None
 
     def genesis(self) -> bytes:
-        """Return the genesis, which identifies the log's first batch; ``b""`` if that is compacted or unreadable."""
+        """Return the fingerprint of the log's first batch (the genesis); ``b""`` if it is compacted or unreadable."""
         if not self.position().compacted_through:
             for expected, (slot, record) in enumerate(self.slots(1, self.chosen_through + 1), 1):
                 if slot != expected or isinstance(record, Damaged):
@@ -182,7 +185,7 @@ class PinnedLog:
 def open_pinned_log(path: Path) -> Iterator[PinnedLog]:
     """Check the structure of the log in the directory ``path``, and yield a consistent read-only view.
 
-    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
+    Raises ``StorageError`` if the log is missing or unreadable, and ``Damaged`` if it is corrupt.
     """
     with contextlib.ExitStack() as stack:
         yield _pin_consistently(path, stack)

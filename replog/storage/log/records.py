@@ -180,7 +180,7 @@ class Position(msgspec.Struct, frozen=True, gc=False):
 
 @attrs.frozen
 class Promised:
-    """The promise record: the promised ballot, and the reason why the node abstains (empty if it votes)."""
+    """The stored promise: the promised ballot, and the reason why the node has stopped voting (empty if it votes)."""
 
     ballot: Ballot = BALLOT_ZERO
     distrust: str = ""
@@ -207,7 +207,7 @@ def unseal(key: bytes, data: bytes | memoryview | None) -> bytes:
 
 
 def encode_position(position: Position) -> bytes:
-    """Encode the position record, with its checksum."""
+    """Encode the record of how far the log is written, chosen and compacted, with its checksum."""
     content = _POSITION.pack(
         position.transaction,
         position.chosen_through,
@@ -222,7 +222,10 @@ def encode_position(position: Position) -> bytes:
 
 
 def decode_position(data: bytes | memoryview | None) -> Position:
-    """Decode the position record. Older formats lack the journal mark. Raises ``Damaged``."""
+    """Decode the record of how far the log is written, chosen and compacted. Raises ``Damaged``.
+
+    Older formats lack the journal's checkpoint position.
+    """
     content = unseal(POSITION_KEY, data)
     size = _POSITION.size + _JOURNAL_MARK.size
     if len(content) == _POSITION.size:
@@ -287,7 +290,7 @@ def decode_identity(data: bytes | memoryview | None) -> Identity:
 
 
 def has_older_format(identity: bytes | memoryview | None) -> bool:
-    """Return whether a sound identity record has an older format that is still read."""
+    """Return whether an identity record is intact and has an older format version that this release still reads."""
     return format_of(identity) in (FIRST_RELEASE_FORMAT, PREVIOUS_FORMAT)
 
 

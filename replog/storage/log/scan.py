@@ -73,7 +73,7 @@ class LogScan:
 
     @property
     def judged(self) -> VerifiedSlots:
-        """The result to pass to the next scan, so that it skips the slots verified here."""
+        """The slots that this scan verified and the corrupt ones among them, so the next scan can skip the rest."""
         return VerifiedSlots(self._position.chosen_through, tuple(self.damaged_chosen))
 
     def distrust(self) -> str:

@@ -152,7 +152,7 @@ class LogSpace:
         return self._is_nearly_full
 
     def is_short(self) -> bool:
-        """Return whether less than twice the reserve is left, so that retained slots should be compacted early."""
+        """Return whether disk space is below twice the emergency reserve, so that the log should be compacted early."""
         return self.left_bytes() < 2 * self._reserve_bytes
 
     @property

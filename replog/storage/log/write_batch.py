@@ -33,7 +33,8 @@ class LogTransaction(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The changes that one LMDB transaction makes to the log.
 
     Attributes:
-        position: The resulting position, except for the transaction number and the effect of deleted slots.
+        position: How far the log is then written and chosen, without the transaction number and the effect of deleted
+            slots.
         slots: The slots to write, ascending.
         pairs: The keys and bytes of their chunks.
         append_above: The highest slot that ever had a record.

@@ -42,8 +42,8 @@ class LogWriter:
     """Performs all writes to one log store, normally on a thread of its own.
 
     Args:
-        on_durable: Called on the log thread once per group, with the last ticket. That write and all earlier ones are
-            durable.
+        on_durable: Called on the log thread once per group commit, with the last write's ticket number. That write and
+            all earlier ones are durable.
         on_failure: Called once on the log thread. Unreported writes have an unknown outcome, and the process must exit.
         on_compacted: Called on the log thread with the new ``compacted_through``.
         on_stalled: Called once on the log thread with ``stall_s``, if a write on the caller's thread takes longer.
@@ -94,7 +94,10 @@ class LogWriter:
         self._thread.start()
 
     def submit(self, ticket: int, write: LogWrite) -> None:
-        """Queue ``write`` to become durable after all earlier writes. Tickets must ascend. Never blocks."""
+        """Queue ``write`` to become durable after all earlier writes. Never blocks.
+
+        ``ticket`` is the number by which the write is later reported durable. These numbers must ascend.
+        """
         self._group_commit.submit(Submitted(ticket, write))
 
     def write_inline(self, write: LogWrite, *, is_fast_below_s: float) -> bool:
@@ -117,18 +120,19 @@ class LogWriter:
             self._write_lock.release()
 
     def request_compaction(self, through: Slot) -> None:
-        """Allow compaction up to ``through``. Slots that are not retained are deleted in steps between writes."""
+        """Allow compaction up to ``through``. Slots beyond the retention limits are deleted in steps between writes."""
         self._group_commit.request_compaction(through)
 
     def request_floor(self, through: Slot, membership: Membership, on_installed: Callable[[], None]) -> None:
-        """Queue a call of ``LogStore.install_floor``, after which ``on_installed`` is called on the log thread.
+        """Queue a job that moves the log's compaction point to ``through`` after a snapshot install.
 
-        No compaction that reaches ``through`` is reported before that callback.
+        ``on_installed`` is called on the log thread when that is done. No compaction that reaches ``through`` is
+        reported before that callback.
         """
         self._group_commit.submit(InstallFloor(through, membership, on_installed))
 
     def request_abstention(self, reason: str) -> None:
-        """Queue a call of ``LogStore.abstain`` behind the submitted writes."""
+        """Queue a job, behind the submitted writes, that durably records that this node must stop voting."""
         self._group_commit.submit(Abstention(reason))
 
     def abandon(self) -> None:
@@ -139,7 +143,7 @@ class LogWriter:
     def close(self) -> None:
         """Complete the queued writes, checkpoint, and stop the thread.
 
-        A group that is waiting for disk space is dropped; none of it was written.
+        A batch of writes that is waiting for disk space is dropped; none of it was written.
         """
         self._closing.set()
         if self._thread.ident is None:  # it was never started
@@ -150,7 +154,7 @@ class LogWriter:
 
     @property
     def is_waiting_for_space(self) -> bool:
-        """Whether a group waits because the disk is full."""
+        """Whether a batch of log writes is waiting because the disk is full."""
         return self._group_commit.is_waiting_for_space
 
     def statistics(self) -> WriterStatistics:
@@ -191,7 +195,10 @@ class LogWriter:
             self._write_lock.acquire()
 
     def _step(self, job: Job | None) -> bool:
-        """Perform ``job`` with its group, then any due checkpoint or compaction. Return True to stop the thread."""
+        """Perform ``job``, batched with any writes queued behind it, then any checkpoint or compaction that is due.
+
+        Returns True if the thread must stop.
+        """
         group_commit = self._group_commit
         work = group_commit.begin(job) if job is not None else None
         if isinstance(work, Group | InstallFloor | Abstention):

@@ -51,7 +51,8 @@ class BackupFacts(msgspec.Struct, frozen=True, kw_only=True):
         terms: The cluster's compatibility parameters (``apply.compatibility``).
         snapshot: The snapshot's name, in hex.
         stream_bytes, sha256, stream_version: The size, checksum and format version of the snapshot stream.
-        genesis: Identifies the cluster's first batch, in hex. Empty if an older release created the cluster.
+        genesis: The fingerprint of the cluster's first log batch, in hex. Empty if an older release created the
+            cluster.
     """
 
     cluster_id: str

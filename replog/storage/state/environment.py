@@ -67,7 +67,7 @@ _CHECKSUM = struct.Struct("<I")
 
 
 class StatePosition(msgspec.Struct, array_like=True, frozen=True):
-    """The state's position record, which every LMDB transaction writes.
+    """The record of how far the log is applied to the state. Every LMDB transaction writes it.
 
     Attributes:
         store: 16 random bytes, generated with the environment.
@@ -100,7 +100,7 @@ def checked_bytes(stored: bytes, name: str) -> bytes:
 
 
 def decode_position(stored: bytes | None, *, allow_first_release: bool = False) -> StatePosition:
-    """Verify and decode the state's position record. Raises ``Damaged`` or ``UnknownFormat``."""
+    """Verify and decode the record of how far the log is applied. Raises ``Damaged`` or ``UnknownFormat``."""
     if stored is None:
         raise Damaged("the state file has no position record, which stores the last applied slot")
     try:
@@ -205,7 +205,7 @@ class StateEnvironment(StateFile):
         return value
 
     def clear_read_cache(self) -> None:
-        """Clear the read cache. Call this when a flush has ended and its buffered changes no longer mask the file."""
+        """Clear the cache of values read from LMDB. Call this when a flush has ended, because they may now be stale."""
         self._read: tuple[dict[bytes, bytes | None], ...] = tuple({} for _ in TREE_NAMES)
 
     def _get(self, tree: int, key: bytes) -> bytes | None:
@@ -228,10 +228,10 @@ class StateEnvironment(StateFile):
     def rows(
         self, tree: int, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Container[bytes]
     ) -> tuple[list[Row], bytes | None]:
-        """Return the first rows of a range, and the key through which they are complete (None for the whole range).
+        """Return the first rows of a key range, and the key up to which no row is left out (None for the whole range).
 
-        Returns at most ``count`` rows, or fewer if they are large. Keys in ``covered`` are returned with an empty
-        value.
+        Returns at most ``count`` rows, or fewer if they are large. Keys in ``covered``, for which the caller has a
+        newer value, are returned with an empty value.
         """
         try:
             with self._lock, begin_reading(self._env, self.trees[tree]) as transaction:
@@ -370,7 +370,7 @@ class StateEnvironment(StateFile):
 def put_position(
     transaction: lmdb.Transaction, store: bytes, applied_through: Slot, installed_through: Slot = BEFORE_LOG
 ) -> StatePosition:
-    """Write the position record with ``applied_through`` in ``transaction``, and return it."""
+    """Write the last applied slot ``applied_through`` to the state's position record, and return that record."""
     position = StatePosition(FORMAT, store, applied_through, transaction.id(), installed_through)
     transaction.put(POSITION_KEY, encode_checked(position))
     return position
@@ -386,7 +386,7 @@ def _first_rows(
     *,
     is_reverse: bool,
 ) -> tuple[list[Row], bool, bytes | None]:
-    """Read rows for ``StateEnvironment.rows``. Also return whether more may follow, and the first corrupt key.
+    """Read the first rows of a key range. Also return whether more may follow, and the first corrupt row's key.
 
     Values outside the range are never read, because they may be large.
     """

@@ -68,7 +68,7 @@ class StateStore(Protocol):
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """Return about ``count`` pairs from the start of a scan, and the key through which they are complete.
+        """Return about ``count`` pairs from the start of a key range, and the key up to which no pair is left out.
 
         That key is None if the pairs cover the whole range. Keys in ``covered`` may have any value, because the caller
         has a newer one.
@@ -85,7 +85,7 @@ class StateStore(Protocol):
 
     @property
     def durable_through(self) -> Slot:
-        """``applied_through`` of the last completed flush."""
+        """The last applied slot that is durable, because a completed flush includes it."""
 
     @property
     def unflushed_keys(self) -> int:
@@ -120,7 +120,7 @@ class StateStore(Protocol):
         """Open a snapshot of the last completed flush. Raises ``StorageError``."""
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """Return the name and bytes of a snapshot that has only the given applier records, for a witness."""
+        """Return the id and bytes of a snapshot for a witness: the given metadata, but no state machine data."""
 
     @property
     def installed_through(self) -> Slot:
@@ -153,7 +153,7 @@ class StateStore(Protocol):
     def finish_install(self, applied_through: Slot) -> None:
         """Verify and fsync the received snapshot, then atomically make it the state. Call this on the owner's thread.
 
-        Raises the same errors as ``prepare_install``.
+        Raises ``Damaged`` if the snapshot is incomplete or is not at the slot ``applied_through``.
         """
 
     @property

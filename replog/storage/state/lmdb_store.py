@@ -156,25 +156,25 @@ class LmdbStateStore:
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """Return the first rows of a key range, and the key through which they are complete."""
+        """Return the first rows of a key range, and the key up to which no row is left out (None: the whole range)."""
         self.write = self._data.update  # switch before the scan records empty ranges, so that an error cannot hide rows
         return self._window(DATA, start, stop, count, is_reverse, covered)
 
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:
-        """Return one of the applier's records, or None."""
+        """Return the metadata record with this key (such as a client session or the last applied slot), or None."""
         for pairs in (self._records.pairs, self._records_flushing.pairs):
             if key in pairs:
                 return pairs[key]
         return self._environment.get(RECORDS, key)
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """Store one of the applier's records, or delete it if ``value`` is None."""
+        """Store a metadata record (such as a client session), or delete it if ``value`` is None."""
         self._records.write(key, value)
 
     def scan_records(self, prefix: bytes) -> Iterator[Row]:
-        """Iterate over the applier's records whose keys start with ``prefix``."""
+        """Iterate over the metadata records (such as client sessions) whose keys start with ``prefix``."""
         rows = scan_by_windows(partial(self._window, RECORDS), prefix, None, is_reverse=False)
         return takewhile(lambda row: row[0].startswith(prefix), rows)
 
@@ -291,7 +291,7 @@ class LmdbStateStore:
     # --- installing ---
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """Return the name and bytes of a snapshot that has only the given applier records."""
+        """Return the id and bytes of a snapshot for a witness: the given metadata, but no state machine data."""
         return bare_stream(applied_through, records)
 
     def begin_install(self, name: bytes) -> None:

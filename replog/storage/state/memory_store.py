@@ -126,18 +126,18 @@ class MemoryStateStore:
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
-        """Return the first rows of a key range, and the key through which they are complete."""
+        """Return the first rows of a key range, and the key up to which no row is left out (None: the whole range)."""
         rows = list(islice(self._data.scan(start, stop, is_reverse=is_reverse), count))
         return rows, rows[-1][0] if len(rows) == count else None
 
     # --- the Applier's records ---
 
     def get_record(self, key: bytes) -> bytes | None:
-        """Return one of the applier's records, or None."""
+        """Return the metadata record with this key (such as a client session or the last applied slot), or None."""
         return self._records.pairs.get(key)
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """Store one of the applier's records, or delete it if ``value`` is None."""
+        """Store a metadata record (such as a client session), or delete it if ``value`` is None."""
         if value is None:
             self._records.delete(key)
         else:
@@ -145,7 +145,7 @@ class MemoryStateStore:
         self._dirty_records[key] = value
 
     def scan_records(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the applier's records whose keys start with ``prefix``."""
+        """Iterate over the metadata records (such as client sessions) whose keys start with ``prefix``."""
         for key, value in self._records.scan(prefix, None, is_reverse=False):
             if not key.startswith(prefix):
                 return
@@ -202,7 +202,7 @@ class MemoryStateStore:
         return MemorySnapshot(self._durable)
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        """Return the name and bytes of a snapshot that has only the given applier records."""
+        """Return the id and bytes of a snapshot for a witness: the given metadata, but no state machine data."""
         snapshot = MemorySnapshot(_Durable(applied_through, {}, dict(records)))
         return snapshot.name, snapshot.read(0, 2**20)[0]
 

@@ -40,7 +40,7 @@ class StateReport:
         file_bytes: The file size, including preallocated space.
         live_bytes: The size of the pages in use.
         free_bytes: The size of the pages that LMDB can reuse.
-        unfinished: A flush that is complete except for its root page, if any.
+        unfinished: A flush that is complete except for writing LMDB's meta page, if any.
         is_bare: Whether this is a witness's state, which has no state machine data.
         installed_through: The slot of the last installed snapshot; 0 if none was installed.
     """
@@ -59,7 +59,7 @@ class StateReport:
 def inspect_state(path: Path) -> StateReport:
     """Check the structure of the state in the directory ``path``, and return a summary.
 
-    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
+    Raises ``StorageError`` if the file is missing or unreadable, and ``Damaged`` if it is corrupt.
     """
     with _pinned_state(path) as environment:
         return _report(environment)
@@ -68,7 +68,7 @@ def inspect_state(path: Path) -> StateReport:
 def verify_state(path: Path) -> tuple[StateReport, list[str]]:
     """Check the structure and every row of the state in ``path``. Return a summary and a list of corrupt rows.
 
-    Raises ``StorageError`` or ``Damaged``, as ``pinned`` does.
+    Raises ``StorageError`` if the file is missing or unreadable, and ``Damaged`` if its structure is corrupt.
     """
     with _pinned_state(path) as environment:
         return _report(environment), damaged_rows(environment)
@@ -149,7 +149,10 @@ class ReadOnlyRecords:
 
 @contextmanager
 def open_records_read_only(path: Path) -> Iterator[ReadOnlyRecords]:
-    """Open the applier's records of the state in ``path`` read-only. Raises as ``open_snapshot_read_only``."""
+    """Open the metadata records (such as client sessions) of the state in ``path`` read-only.
+
+    Raises ``PermissionError``, ``StorageError`` or ``Damaged`` if the file cannot be read.
+    """
     try:
         with pinned_records(path, STATE_LAYOUT, next_step=rebuild(path)) as read:
             yield ReadOnlyRecords(path, read)
@@ -158,7 +161,7 @@ def open_records_read_only(path: Path) -> Iterator[ReadOnlyRecords]:
 
 
 def read_genesis(path: Path) -> bytes:
-    """Return the cluster's genesis from the state in the directory ``path``, or ``b""`` if it is unavailable."""
+    """Return the fingerprint of the cluster's first log batch from the state in ``path``; ``b""`` if unavailable."""
     return _read_record(path, GENESIS_KEY)
 
 
@@ -168,7 +171,7 @@ def read_members(path: Path) -> Membership | None:
 
 
 def _read_record(path: Path, key: bytes) -> bytes:
-    """Return one of the applier's records, or ``b""`` if it is missing or unreadable."""
+    """Return one metadata record from the state file, or ``b""`` if it is missing or unreadable."""
     try:
         with open_records_read_only(path) as records:
             return records.get_record(key) or b""

@@ -104,7 +104,7 @@ def _length_checksum(previous: bytes, length: int) -> int:
 
 
 def bare_stream(applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-    """Return the name and bytes of a snapshot that has a few applier records and no state machine data."""
+    """Return the id and bytes of a snapshot for a witness: a few metadata records, and no state machine data."""
     rows = [(key, seal(RECORDS, key, value)) for key, value in sorted(records.items())]
     identity = _encoder.encode((STREAM_VERSION, applied_through, rows))
     name = previous = hashlib.blake2b(identity, digest_size=16, person=b"replog bare").digest()

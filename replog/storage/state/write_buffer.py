@@ -82,10 +82,11 @@ class EmptyRanges:
 
 
 class Generation:
-    """A buffer of changes by key. A deletion is stored as None, so keys are never removed.
+    """An in-memory buffer of unflushed changes, by key. A deletion is stored as None, so keys are never removed.
 
-    ``pairs`` may be updated directly until the first scan. After that, use ``write`` or ``update``, which maintain
-    ``emptied`` and the open views. ``late`` holds further changes that are not readable until they are flushed.
+    ``pairs`` may be updated directly until the first scan. After that, use ``write`` or ``update``, which maintain the
+    cache of empty key ranges and the views of open scans. ``late`` holds further changes that are not readable until
+    they are flushed.
     """
 
     __slots__ = ("_keys", "_view", "emptied", "late", "pairs")
@@ -107,7 +108,7 @@ class Generation:
         return view
 
     def write(self, key: bytes, value: bytes | None) -> None:
-        """Change one key, saving its old value for any open views."""
+        """Change one key in the buffer, saving its old value so that scans in progress still see it."""
         view = self._view()
         if view is not None and key not in view.overwritten:
             view.overwritten[key] = self.pairs.get(key, ...)
@@ -116,7 +117,10 @@ class Generation:
         self.pairs[key] = value
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """Apply several changes. No view may be open. Before the first scan, ``pairs.update`` is equivalent."""
+        """Apply several changes to the buffer. No scan may have a view of it open.
+
+        Before the first scan, ``pairs.update`` is equivalent.
+        """
         if self.emptied:
             for key, value in changes.items():
                 if value is not None:
@@ -124,7 +128,7 @@ class Generation:
         self.pairs.update(changes)
 
     def whole(self) -> Changes:
-        """Return all changes including ``late``, which is evaluated here and cached in case the flush is retried."""
+        """Return all changes for a flush, including the lazily computed ones, which are cached in case of a retry."""
         made = dict(self.late)
         self.late = made.items()
         return self.pairs | made
@@ -140,7 +144,7 @@ class Generation:
         return keys[first : min(last, first + count_max)]
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
-        """Return the first ``count`` changes in a range, and the key through which they are complete (None: all)."""
+        """Return the first ``count`` changes in a key range, and the key up to which none is left out (None: all)."""
         keys = self.keys_between(start, stop, count_max=count, is_reverse=is_reverse)
         pairs = self.pairs
         return {key: pairs[key] for key in keys}, keys[-1] if len(keys) == count else None
@@ -186,11 +190,14 @@ class GenerationView:
 
     @property
     def emptied(self) -> EmptyRanges:
-        """The buffer's known empty ranges, or none if the buffer has changed since this view was taken."""
+        """The key ranges known to hold only deleted rows, which a scan may skip; none once the buffer changes."""
         return EmptyRanges() if any(self._overwritten_since()) else self._generation.emptied
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
-        """Return the changes in a range like ``Generation.between``, but as of the time of this view."""
+        """Return the first buffered changes in a key range as they were when this view was taken.
+
+        Also returns the key up to which no change is left out (None for the whole range).
+        """
         changes, bound = self._generation.between(start, stop, count, is_reverse)
         for overwritten in self._overwritten_since():
             for key in changes.keys() & overwritten.keys():
@@ -202,7 +209,11 @@ class GenerationView:
         return changes, bound
 
     def _overwritten_since(self) -> tuple[dict[bytes, bytes | EllipsisType | None], ...]:
-        """Return the saved old values, newest view first so that the oldest value wins. Shortens the view chain."""
+        """Return the old values of the keys overwritten since this view was taken, so that a scan can still see them.
+
+        Newer views' values come first, so that the oldest value wins when they are merged. This also shortens the chain
+        of views.
+        """
         while self.next is not None and self.next.next is not None:
             for key, value in self.next.overwritten.items():
                 self.overwritten.setdefault(key, value)
@@ -219,10 +230,10 @@ def merge_buffered(
     is_reverse: bool,
     covered: Changes = NO_CHANGES,
 ) -> Window:
-    """Read a batch of stored rows and apply the buffered changes of ``generations``, oldest first.
+    """Read a batch of stored rows and apply the unflushed changes of the write buffers ``generations``, oldest first.
 
-    The batch ends where the first source's data ends. Ranges that the newest generation knows to be empty are skipped,
-    and newly found ones are recorded in it.
+    The batch ends at the earliest key at which the rows read from the file or from a buffer end. Key ranges that the
+    newest buffer knows to be empty are skipped, and newly found ones are recorded in it.
     """
     emptied = generations[-1].emptied
     start, stop = emptied.beyond(start, stop, is_reverse=is_reverse)

@@ -149,7 +149,7 @@ class Journal:
     """Appends records to the write-ahead journal. Only one thread at a time may use it.
 
     Args:
-        mark: The last checkpoint. Sequence numbers and blocks continue after it.
+        mark: The journal position of the last checkpoint. Sequence numbers and blocks continue after it.
     """
 
     def __init__(self, file: JournalFile, ring: Ring, mark: JournalMark) -> None:
@@ -188,7 +188,7 @@ class Journal:
         self._is_writing = False
 
     def mark(self, *, is_open: bool) -> JournalMark:
-        """Return the mark to store with a checkpoint of all records written so far."""
+        """Return the journal's position, which a checkpoint stores so that recovery skips the earlier records."""
         return JournalMark(self.ring.id, self._sequence, self._end, self._last, is_open)
 
     def release(self) -> None:

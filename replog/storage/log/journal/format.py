@@ -51,7 +51,7 @@ _ZEROS: Final = bytes(BLOCK_PAYLOAD_BYTES)
 
 @attrs.frozen
 class Ring:
-    """The geometry of one journal's ring buffer, and the checksums that depend on its id.
+    """The geometry of one journal's ring buffer, and the checksums that are seeded with the journal's id.
 
     Attributes:
         id: 16 random bytes, generated with the file. They seed the checksums, so sectors of another journal are
@@ -73,7 +73,10 @@ class Ring:
 
     @property
     def record_blocks_max(self) -> int:
-        """The size limit of a record in blocks, at most an eighth of the ring. Larger groups go directly to LMDB."""
+        """The size limit of a journal record in blocks, at most an eighth of the ring buffer.
+
+        Larger batches of writes go directly to LMDB.
+        """
         return min(JOURNAL_RECORD_BYTES_MAX, self.size_bytes // 8) // BLOCK_BYTES
 
     def takes(self, body_bytes: int) -> bool:
@@ -85,7 +88,11 @@ class Ring:
         return FIRST_BLOCK if self.blocks - end < self.record_blocks_max else end
 
     def frame(self, sequence: int, body: bytes) -> bytes:
-        """Encode a record as whole blocks, with a stamp on every sector, including the padding (J2)."""
+        """Encode a journal record as whole blocks (J2).
+
+        Every sector, including the padding, starts with the sequence number and a checksum, so that recovery can detect
+        a torn write.
+        """
         body_crc = self.body_crc(sequence, body)
         payload = b"".join((HEAD.pack(len(body), body_crc, head_crc(sequence, len(body), body_crc)), body))
         padded = payload + _ZEROS[: -len(payload) % BLOCK_PAYLOAD_BYTES]
@@ -93,7 +100,7 @@ class Ring:
         return stamp.join(_sectors(len(padded)).unpack(padded))
 
     def stamp_crc(self, sequence: int) -> int:
-        """Return the checksum in the sector stamps of record number ``sequence``."""
+        """Return the checksum that follows the sequence number at the start of each sector of record ``sequence``."""
         return int(crc32c(SEQUENCE.pack(sequence), self._id_crc))
 
     def body_crc(self, sequence: int, body: bytes | memoryview) -> int:
@@ -103,12 +110,15 @@ class Ring:
 
 @cache
 def _sectors(payload_bytes: int) -> struct.Struct:
-    """Return a ``Struct`` that splits a payload into sectors. An empty first field lets ``join`` stamp them all."""
+    """Return a ``Struct`` that splits a payload into disk sectors.
+
+    Its first field is empty, so that one ``join`` puts the sector header before every sector.
+    """
     return struct.Struct("0s" + f"{SECTOR_PAYLOAD_BYTES}s" * (payload_bytes // SECTOR_PAYLOAD_BYTES))
 
 
 def unframe(record: bytes) -> tuple[bytes, int]:
-    """Strip the stamps from a complete record, and return its body and the body checksum from its header."""
+    """Strip the sector headers from a complete journal record. Return its body and the stored checksum of the body."""
     offsets = range(0, len(record), SECTOR_BYTES)
     payload = b"".join([record[offset + STAMP.size : offset + SECTOR_BYTES] for offset in offsets])
     length, body_crc, _crc = HEAD.unpack_from(payload)
@@ -160,7 +170,10 @@ _decode = msgspec.msgpack.Decoder(list[_StoredWrite]).decode
 
 
 def encode_body(writes: list[LogWrite]) -> bytes:
-    """Encode a group's writes in order. Replaying the record means passing them to ``LogStore.write`` (J3)."""
+    """Encode a batch of log writes, in order, as the body of one journal record.
+
+    Replaying the record means passing those writes to ``LogStore.write`` (J3).
+    """
     return _encode(writes)
 
 

@@ -26,10 +26,10 @@ class BackingLog(DurableLog, Protocol):
 
     @property
     def position(self) -> Position:
-        """The position record of the last transaction. Safe to read from any thread."""
+        """How far the log is written, chosen and compacted, as of its last transaction. Readable from any thread."""
 
     def distrust_if(self, reason: str) -> None:
-        """Record a reason to abstain, unless one exists. The next write stores it permanently (P10)."""
+        """Record why this node must stop voting, unless a reason exists. The next write makes it durable (P10)."""
 
     def reserve(self, records: list[AcceptedSlot], *, append_above: Slot) -> bool:
         """Reserve space for ``records`` until the next ``commit``. Return False if there is not enough.
@@ -38,7 +38,7 @@ class BackingLog(DurableLog, Protocol):
         """
 
     def commit(self, writes: list[LogWrite], mark: JournalMark) -> None:
-        """Durably store ``writes``, for which space was reserved, and the journal ``mark`` in one transaction.
+        """Durably store ``writes``, for which space was reserved, and the journal position ``mark`` in one transaction.
 
         Raises:
             StorageError: The outcome is unknown, and the store refuses further writes.

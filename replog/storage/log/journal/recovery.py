@@ -5,9 +5,9 @@ that has forgotten its promises must not vote (P9). After a clean shutdown LMDB 
 recreated.
 
 Only one write is in flight at a time, so only the newest record can be torn, and it was never acknowledged. Any other
-invalid record is corrupt and may have held a vote, so the node must abstain (P10). The sector stamps tell the two
-apart: a torn record still has sectors of an older record, whereas a corrupt one has none or is followed by a later
-record.
+invalid record is corrupt and may have held a vote, so the node must stop voting (P10). The sequence number in each
+sector tells the two apart: a torn record still has sectors of an older record, whereas a corrupt one has none or is
+followed by a later record.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class JournalContents:
         last: The sequence number of the last complete or checkpointed record; 0 if there is none.
         end: The first block after that record.
         used_through: New records must have a higher sequence number than this (J6).
-        damage: The corruption after these records that forces the node to abstain; empty if there is none.
+        damage: The corruption after these records that forces the node to stop voting; empty if there is none.
     """
 
     bodies: list[bytes]
@@ -63,7 +63,10 @@ class JournalContents:
 
 
 class Anchor(enum.Enum):
-    """Whether the journal has the last checkpointed record, or an older or later one, at its position (J15)."""
+    """The result of checking a journal against the log: it matches, is an older copy, or is newer than the log (J15).
+
+    The check looks at which record is stored where the last checkpointed record should be.
+    """
 
     SOUND = enum.auto()
     OLDER = enum.auto()
@@ -78,7 +81,7 @@ class _Sector(enum.Enum):
 
 
 def read_records(ring: Ring, data: bytes, mark: JournalMark) -> JournalContents:
-    """Read the records after the checkpoint ``mark``, following rule J14.
+    """Read the journal records after the checkpoint ``mark``, up to the first incomplete or corrupt one (J14).
 
     Args:
         data: The whole journal file, with unreadable blocks filled with 0xFF.
@@ -101,7 +104,7 @@ def check_anchor(ring: Ring, data: bytes, mark: JournalMark) -> Anchor:
 
 
 def highest_stamp(ring: Ring, data: bytes, above: int) -> int:
-    """Return the highest sequence number in any valid sector stamp, or ``above`` if that is higher."""
+    """Return the highest record sequence number in any valid sector of the journal, or ``above`` if that is higher."""
     stamps = set(_STAMPED.iter_unpack(data[FIRST_BLOCK * BLOCK_BYTES :]))
     later = [sequence for sequence, crc in stamps if sequence > above and crc == ring.stamp_crc(sequence)]
     return max(later, default=above)
@@ -221,7 +224,10 @@ def open_journal(file: JournalFile, owner: Identity, mark: JournalMark) -> Opene
 
 
 def inspect_journal(file: Path, owner: Identity | None, mark: JournalMark) -> OpenedJournal:
-    """Read a journal like ``open_journal``, but without fsync. Pass None as ``owner`` if the identity is corrupt."""
+    """Read the journal records that are not yet in LMDB, without fsync, for a read-only tool.
+
+    Pass None as ``owner`` if the directory's identity is corrupt; the journal's owner is then not checked.
+    """
     return _read_and_validate(file, lambda: read_journal(file, owner), mark)
 
 

@@ -52,7 +52,10 @@ class Overlay:
         self._floor = floor
 
     def add(self, writes: list[LogWrite]) -> None:
-        """Add writes that are now durable. Records become visible before the position that covers them (J10)."""
+        """Add writes that are now durable in the journal to the in-memory copy that readers use.
+
+        The slots become visible before the log position that includes them (J10).
+        """
         records = {record.slot: record for write in writes for record in write.slots if record.slot > self._floor}
         if records:
             self.last_slot = max(self.last_slot, *records)
@@ -63,7 +66,7 @@ class Overlay:
         self.writes += writes
 
     def first_in(self, first: Slot, last: Slot) -> Slot | None:
-        """Return the lowest slot of ``first..last`` that is in the overlay, or None."""
+        """Return the lowest slot of ``first..last`` that is in the journal but not yet in LMDB, or None."""
         return next((slot for slot in map(Slot, range(first, last + 1)) if slot in self.records), None)
 
 
@@ -140,7 +143,7 @@ class JournaledLogStore:
         return recovered
 
     def _existing_or_new_ring(self, opened: OpenedJournal) -> Ring | None:
-        """Return the existing journal's ring or create a new journal. Return None to run without one (J1)."""
+        """Return the geometry of the existing journal, or create a new one. Return None to run without one (J1)."""
         if not self._is_wanted:
             return None
         ring = opened.ring or self._file.create(self.identity)
@@ -154,7 +157,7 @@ class JournaledLogStore:
     # --- writing ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """Make a group of writes durable in the journal, or in LMDB if there is no journal or it does not fit."""
+        """Make a batch of writes durable in the journal, or in LMDB if there is no journal or it is too large."""
         journal = self._journal
         if journal is None:
             self.log.write(writes)
@@ -174,9 +177,9 @@ class JournaledLogStore:
             self._checkpoint_at_s = -math.inf
 
     def _reserve(self, journal: Journal, writes: list[LogWrite]) -> bool:
-        """Reserve space for a group in LMDB and the journal, checkpointing first if necessary (J9).
+        """Reserve space for a batch of writes in LMDB and the journal, checkpointing first if necessary (J9).
 
-        Returns False if there is still not enough space. The group has not been written then.
+        Returns False if there is still not enough space. The batch has not been written then.
         """
         records = [record for write in writes for record in write.slots]
         if journal.pending_bytes >= journal.pending_bytes_max:
@@ -214,23 +217,23 @@ class JournaledLogStore:
         self._age_s = max(CHECKPOINT_AGE_S, CHECKPOINT_SHARE * (self._clock() - began_s))
 
     def _begin_overlay(self) -> None:
-        """Start an empty overlay. All journaled writes must be in LMDB, where readers will now look for them."""
+        """Reset the in-memory copy of journaled writes. They must all be in LMDB, where readers now look."""
         self._overlay = Overlay(self.log.position.compacted_through)
         self._checkpoint_at_s = math.inf
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
-        """Return the slot to compact through now (see ``LmdbLogStore.compaction_target``)."""
+        """Return the slot to compact through now: at most ``through``, and lower if the retention limits keep more."""
         return self.log.compaction_target(through, retained_slots=retained_slots, retained_bytes=retained_bytes)
 
     def compact(self, through: Slot, *, slots_max: int) -> Slot:
-        """Checkpoint (J17), then delete old slots with ``LmdbLogStore.compact``."""
+        """Copy the journaled writes into LMDB (J17), then delete old slots with ``LmdbLogStore.compact``."""
         self.checkpoint()
         compacted_through = self.log.compact(through, slots_max=slots_max)
         self._begin_overlay()
         return compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Checkpoint (J17), then move the compaction point with ``LmdbLogStore.install_floor``."""
+        """Checkpoint (J17), then compact up to an installed snapshot with ``LmdbLogStore.install_floor``."""
         self.checkpoint()
         self.log.install_floor(through, membership)
         self._begin_overlay()
@@ -294,7 +297,7 @@ class JournaledLogStore:
         return self.log.is_nearly_full()
 
     def is_short(self) -> bool:
-        """Return whether space is low enough to compact retained slots early."""
+        """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers."""
         return self.log.is_short()
 
     @property

@@ -368,7 +368,7 @@ def _split_command(command: str) -> list[str]:
     try:
         words = shlex.split(command)
     except ValueError as error:
-        raise ConfigError(f"cannot split the command {command!r:.200} into shell words: {error}.") from None
+        raise ConfigError(f"the command {command!r:.200} cannot be split into shell words: {error}.") from None
     if not words or shutil.which(words[0]) is None:
         raise ConfigError(f"the command {command!r:.200} does not name an executable program; check its path.")
     return words if "{}" in command else [*words, "{}"]

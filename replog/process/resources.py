@@ -26,7 +26,7 @@ FILES_RESERVE: Final = 64
 ADDRESS_SPACE_MIN: Final = 4 * 2**30
 """The address space that the stores' memory maps need to grow. With less, a node may exit because a map is full."""
 COMMAND_MEMORY_BYTES: Final = 2**30
-"""The memory that a command may use. If it runs out although this much is available, it fails on every replica."""
+"""The memory that a command may take. If it runs out although this much is available, it fails on every replica."""
 MEMORY_PROBE_INTERVAL_S: Final = 60.0
 """A running node probes its memory limits at most this often, however many status requests it gets."""
 
@@ -94,7 +94,7 @@ def lacking(what: object, error: BaseException) -> Lacking | None:
     """
     if not exhaustion_errno(error):
         return None
-    return Lacking(f"{what}: {error}. The stored data is not at fault: {remedy_of(error)}, then start again.")
+    return Lacking(f"{what}: {error}. Nothing stored is at fault: {remedy_of(error)}, then start again.")
 
 
 def take_descriptors(wanted: int) -> int:
@@ -147,7 +147,7 @@ def _probe_memory() -> Iterator[str]:
     """Describe each limit that leaves a command less than ``COMMAND_MEMORY_BYTES``."""
     if not has_memory(COMMAND_MEMORY_BYTES):
         yield (
-            f"it cannot allocate the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may use, and exits if a "
+            f"it cannot allocate the {COMMAND_MEMORY_BYTES:,} bytes of memory that a command may take, and exits if a "
             "command runs out: raise its limits (LimitAS, LimitDATA, ulimit -v), or add memory or swap"
         )
     limit_bytes = memory_limit_bytes()

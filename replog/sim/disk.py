@@ -326,7 +326,7 @@ class _JournalFile:
     def read(self, owner: Identity) -> tuple[Ring, bytes]:
         """Return the journal's header and content. Raise ``Damaged`` if the file is missing."""
         if not self._data:
-            raise Damaged("it is missing")
+            raise Damaged("the journal file is missing")
         return decode_header(bytes(self._data[:BLOCK_BYTES]), owner), bytes(self._data)
 
     def create(self, owner: Identity) -> Ring | None:

@@ -28,7 +28,7 @@ from shop_sm.results import (
 from . import orders
 from .catalogue import find_product
 
-EMPTY_CART = records.encode(Cart(0, {}))
+EMPTY_CART_RECORD = records.encode(Cart(0, {}))
 NO_TERMS = records.encode(Terms())
 
 
@@ -149,7 +149,7 @@ def changed_product(command: CheckOut, basket: orders.Basket) -> ProductChanged 
 
 
 def cart_of(state: State, customer: str) -> Cart:
-    return records.decode_cart(state.get(keys.CART + customer.encode(), EMPTY_CART))
+    return records.decode_cart(state.get(keys.CART + customer.encode(), EMPTY_CART_RECORD))
 
 
 def empty_cart(state: State, command: CheckOut) -> None:

@@ -17,7 +17,7 @@ from cyclopts import Parameter
 from replog.cli_kit.printing import note
 from replog.errors import ConfigError
 
-CHUNK_BYTES = 65_536
+READ_BYTES = 65_536
 
 Hex = Annotated[bool, Parameter(name="--hex", negative=(), show_default=False)]
 Lines = Annotated[bool, Parameter(name="--lines", negative=(), show_default=False)]
@@ -94,7 +94,7 @@ def _read_available(stdin: int) -> bytes:
     """Read the next available bytes from ``stdin``, or b"" at EOF. Wait even if the descriptor is non-blocking."""
     while True:
         try:
-            return os.read(stdin, CHUNK_BYTES)
+            return os.read(stdin, READ_BYTES)
         except BlockingIOError:
             select.select([stdin], [], [])
 

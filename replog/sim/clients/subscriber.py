@@ -18,7 +18,7 @@ from replog.wire.client_messages import Entries, Follow, LogEntry, MembersChange
 from .links import ClientLink, LinkFaultParameters
 
 DELAY_S = 0.0003
-IDLE_TIMEOUT_S = 0.3
+RESUBSCRIBE_AFTER_S = 0.3
 
 
 class Follower:
@@ -71,11 +71,11 @@ class Follower:
 
     def _watch(self) -> None:
         """Switch to a random node if the current one sends nothing although more slots are chosen."""
-        is_silent = self._scheduler.now_s - self._received_at_s > IDLE_TIMEOUT_S
+        is_silent = self._scheduler.now_s - self._received_at_s > RESUBSCRIBE_AFTER_S
         if is_silent and self.next_slot <= self._checker.chosen_through:
             self.count["follower_moved"] += 1
             self._move()
-        self._scheduler.after(IDLE_TIMEOUT_S * (0.5 + self._random.random()), self._watch)
+        self._scheduler.after(RESUBSCRIBE_AFTER_S * (0.5 + self._random.random()), self._watch)
 
     def _move(self) -> None:
         self._node = self._random.choice(sorted(self._hosts))

@@ -198,7 +198,7 @@ def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, b
     directory = logged(quick_path / "n3")
     with log_of(directory) as log:
         log.install_floor(Slot(5), ALONE)
-    with pytest.raises(Refused, match="at slot 5 or later"):
+    with pytest.raises(Refused, match="of slot 5 or later"):
         install_backup(backup, directory)
 
 

@@ -174,12 +174,12 @@ async def test_a_state_is_read_in_its_directory(tmp_path: Path) -> None:
         assert (facts.node, facts.is_compared) == ("n2", True)
         assert facts.slot >= slot
         restore_backup(path, tmp_path / "n1", node=NodeId(1), founders=FOUNDERS)
-        with pytest.raises(Refused, match="is n2's, not n3's"):
+        with pytest.raises(Refused, match="belongs to n2, not to n3"):
             await take_backup(cluster.endpoints, tmp_path / "saved", directory=data / "n2", node="n3")
         with pytest.raises(Refused, match="not a data directory"):
             await take_backup(cluster.endpoints, tmp_path / "saved", directory=tmp_path)
         async with local_cluster(state_machine=MACHINE, replicas=1) as other:
-            with pytest.raises(Refused, match="belongs to n2 of the cluster"):
+            with pytest.raises(Refused, match="belongs to n2 of cluster"):
                 await take_backup(other.endpoints, tmp_path / "saved", directory=data / "n2")
             with pytest.raises(Refused, match="nodes of 2 clusters answer"):
                 await take_backup((*cluster.endpoints, *other.endpoints), tmp_path / "saved")

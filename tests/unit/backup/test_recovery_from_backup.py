@@ -90,7 +90,7 @@ def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) 
     """The plan says which one would lead on."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
     assert plan.through == 4
-    assert "Slots 5 to 6 were chosen" in plan.says[-2]
+    assert "Slots 5 to 6 were committed" in plan.says[-2]
     assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]
 
 

@@ -99,7 +99,7 @@ def test_the_members_are_others(quick_path: Path) -> None:
 
 def test_what_never_began_is_not_brought_back(quick_path: Path) -> None:
     """An empty state is a sign that the wrong thing was saved."""
-    with pytest.raises(Refused, match="not begun"):
+    with pytest.raises(Refused, match="had not applied any slot"):
         begin_new_timeline(LmdbStateStore.open(quick_path, map_step_bytes=2**20), CLUSTER)
 
 

@@ -39,7 +39,7 @@ async def test_an_answer_that_can_not_be_used(is_other_kind: bool) -> None:
 
     async with scripted_nodes(lies) as (node,), connect([node.address]) as client:
         for call in (client.status, client.members, client.transfer_leadership):
-            with trio.fail_after(TIMEOUT_S), pytest.raises(Unavailable, match=r"unexpected reply|can't be read"):
+            with trio.fail_after(TIMEOUT_S), pytest.raises(Unavailable, match=r"unexpected reply|can't be decoded"):
                 await call()
 
 

@@ -86,7 +86,7 @@ def said(error: ReplogError) -> str:
     assert isinstance(error, Lacking)
     assert error.exit_code == 3
     text = str(error)
-    assert "The stored data is not at fault" in text
+    assert "Nothing stored is at fault" in text
     assert "remove" not in text
     assert "dmesg" not in text
     assert "start the node" not in text

@@ -145,7 +145,7 @@ def test_certificates_that_the_node_would_not_start_with_are_a_problem(replog: R
     for folder, problem in {
         "nowhere": "No such file",
         "other/n1": "the certificate is for cluster other",
-        f"{CLUSTER}/n2": "its certificate is node/n2",
+        f"{CLUSTER}/n2": "its certificate is for node/n2",
         f"{CLUSTER}/n1": "",
     }.items():
         names = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
@@ -159,7 +159,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
     write(file, members={"n1": "10.0.0.1:1", "n4": "10.0.0.4:1", "n5": "10.0.0.5:1"})
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
-    assert problem.startswith("members has no address of n2, n3, and neither has the log in ")
+    assert problem.startswith("members has no address of n2, n3, nor has the log in ")
     assert "members names n4, n5, unknown to this node" in warnings(replog, file)[0]
 
 

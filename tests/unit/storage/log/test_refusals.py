@@ -159,7 +159,7 @@ def test_a_directory_that_may_not_be_read_lacks_a_permission(
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
     monkeypatch.setattr(Path, call, refuse)
-    with pytest.raises(Lacking, match=r"Permission denied.*The stored data is not at fault"):
+    with pytest.raises(Lacking, match=r"Permission denied.*Nothing stored is at fault"):
         open_directory(directory)
 
 

@@ -66,7 +66,7 @@ _HOMES = {
     "ask_transfer": "client",
     "connect": "client",
     "decode_entry": "client",
-    "format_directory": "storage.datadir.format",
+    "format_directory": "storage.datadir.create",
     "get_node_status": "client",
     "load_config": "config",
     "local_cluster": "local_cluster",
@@ -131,7 +131,7 @@ if TYPE_CHECKING:
     from .state_machine import State as State
     from .state_machine import StateMachine as StateMachine
     from .state_machine import StateView as StateView
-    from .storage.datadir.format import format_directory as format_directory
+    from .storage.datadir.create import format_directory as format_directory
     from .wire.client_messages import LogEntry as LogEntry
     from .wire.status import NodeStatus as NodeStatus
 

@@ -43,7 +43,7 @@ from .process.fork import close_descriptor, own
 from .process.logger import Logger
 from .process.resources import lacking, small_limits
 from .state_machine import StateMachine
-from .storage.datadir.format import cluster_bytes
+from .storage.datadir.create import cluster_bytes
 from .storage.datadir.genesis import copy_genesis_to_state
 from .storage.datadir.known_peers import KnownPeers
 from .storage.datadir.layout import Identity, open_directory

@@ -26,7 +26,7 @@ from replog.joining.membership_changes import promoting, removing, seconds_left,
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free
-from replog.storage.datadir.format import CLUSTER_BYTES, path_of
+from replog.storage.datadir.create import CLUSTER_BYTES, path_of
 from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from replog.wire.addresses import PORT_MAX
 

@@ -54,7 +54,7 @@ from .monitoring.status import report
 from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
 from .runtime.handshake import Handshake, PeerMemory
-from .runtime.identity_requests import IdentityRequests
+from .runtime.identity_requester import IdentityRequests
 from .runtime.link_handler import LinkHandler
 from .runtime.log_worker import LogPort
 from .runtime.rollback_check import ASKED_WITHIN_S, RollbackCheck

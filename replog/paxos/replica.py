@@ -19,7 +19,7 @@ import msgspec
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from .catch_up.requester import CatchUp
 from .catch_up.responder import CatchUpResponder
-from .catch_up.retention import floor_for, spared_through
+from .catch_up.witness_retention import floor_for, spared_through
 from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
 from .leader.election import Election
 from .leader.fitness import Fitness

@@ -335,7 +335,7 @@ def _fields(members: Members) -> dict[str, object]:
 
 def _seen_fields(report: ClusterReport) -> dict[str, object]:
     """Return each member's live status fields for ``--json``, omitting members that no node reports on."""
-    from replog.cli.support.cluster_view import shown_fields
+    from replog.cli.support.status_table import shown_fields
 
     return {
         "nodes": {member.node: shown_fields(member, report) for member in report.members if member.belongs},
@@ -371,7 +371,7 @@ def advise(members: Members) -> None:
 
 
 def _print_members(members: Members, report: ClusterReport) -> None:
-    from replog.cli.support.cluster_view import NOTHING, lag_text, removed_text, state_text
+    from replog.cli.support.status_table import NOTHING, lag_text, removed_text, state_text
     from replog.cli_kit.printing import new_table, print_table
 
     print_text(f"version {members.version}: {summary(members)}")

@@ -68,7 +68,7 @@ def exit_code(report: ClusterReport) -> ExitCode:
 
 
 def _print_report(report: ClusterReport) -> None:
-    from replog.cli.support.cluster_view import render_cluster
+    from replog.cli.support.status_table import render_cluster
 
     print_text(render_cluster(report, width=stdout_console().width))
 
@@ -94,7 +94,7 @@ async def _watch_forever(
     import trio
     from rich.live import Live
 
-    from replog.cli.support.cluster_view import render_cluster
+    from replog.cli.support.status_table import render_cluster
     from replog.client.admin.status_poll import report_fields, survey
 
     console = stdout_console()

@@ -64,7 +64,7 @@ def fields(observation: ClusterObservation) -> dict[str, Any]:
     """Return the JSON object that ``replog top --json`` prints for one refresh."""
     import attrs
 
-    from replog.cli.support.cluster_view import shown_fields
+    from replog.cli.support.status_table import shown_fields
 
     report = observation.report
     answers_ms = _answers_ms(observation)
@@ -87,7 +87,7 @@ def render(observation: ClusterObservation, *, width: int) -> Group:
     """Render the cluster's health line and a table with one row per node."""
     from rich.console import Group
 
-    from replog.cli.support.cluster_view import NOTHING, Column, lag_text, member_table, state_text, verdict_line
+    from replog.cli.support.status_table import NOTHING, Column, lag_text, member_table, state_text, verdict_line
 
     answers_ms = _answers_ms(observation)
 

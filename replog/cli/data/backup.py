@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
-from replog.cli.support.cluster_view import format_bytes
 from replog.cli.support.machine_loader import machine_maker
 from replog.cli.support.progress import bytes_progress
+from replog.cli.support.status_table import format_bytes
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
 from replog.cli_kit.printing import done, note, print_json, print_text

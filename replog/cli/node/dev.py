@@ -328,8 +328,8 @@ class _Screen:
         from rich.console import Group
         from rich.text import Text
 
-        from replog.cli.support.cluster_view import render_cluster
         from replog.cli.support.keyboard import can_be_steered
+        from replog.cli.support.status_table import render_cluster
 
         lines: list[Any] = [render_cluster(report, width=width), ""]
         lines.append(Text("stop      Ctrl-C"))
@@ -379,7 +379,7 @@ async def _show_lines(screen: _Screen) -> None:
     """Print connection details once, then the status whenever it changes. This is the output for a pipe or a file."""
     import trio
 
-    from replog.cli.support.cluster_view import verdict_line
+    from replog.cli.support.status_table import verdict_line
 
     print_line(f"endpoints  {','.join(screen.cluster.endpoints)}")
     print_line(f"data       {screen.data_text}")

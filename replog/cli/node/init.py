@@ -53,7 +53,7 @@ def init(
             f"add --member {node_name(number)}=host:port."
         )
     from replog.paxos.membership import Membership
-    from replog.storage.datadir.format import CLUSTER_BYTES, cluster_bytes
+    from replog.storage.datadir.create import CLUSTER_BYTES, cluster_bytes
     from replog.storage.datadir.layout import format_directory
 
     cluster_id = cluster_bytes(cluster) if cluster is not None else secrets.token_bytes(CLUSTER_BYTES)

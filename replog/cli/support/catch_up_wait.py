@@ -18,7 +18,7 @@ from replog.client.admin.cluster_report import lag_of
 from replog.client.admin.status_poll import survey
 from replog.errors import Unavailable
 
-from .cluster_view import fetching_text
+from .status_table import fetching_text
 
 if TYPE_CHECKING:
     from replog.client import Client, Members

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.catch_up.requester import CatchUp
-from replog.paxos.catch_up.retention import held_by_full_voters
+from replog.paxos.catch_up.witness_retention import held_by_full_voters
 from replog.paxos.effects import NoChange, NoticeKind
 from replog.paxos.leader.election import Election
 from replog.paxos.leader.leadership import Leadership

@@ -2,7 +2,7 @@
 
 The checks use the members' latest heartbeat replies and send no messages, so a change that passes can still fail. They
 protect liveness and, in a cluster with witnesses, ensure that a remaining member keeps every slot
-(``catch_up.retention``).
+(``catch_up.witness_retention``).
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ class LocalState(Monotonic):
         """The first ballot round of the next membership, which this node has not learned yet."""
         self.is_lone_voter = membership.voters == (self.node,)
         self.witnesses = frozenset(membership.witnesses)
-        """The members that store the log but no state (see ``catch_up.retention``)."""
+        """The members that store the log but no state (see ``catch_up.witness_retention``)."""
         self.is_witness = self.node in self.witnesses
         self.abstain_reason = self._damaged_reason or self._foreign_reason
         """Why this node abstains from voting, or empty if it does not (P9, P10, M7)."""

@@ -29,7 +29,7 @@ from shop_sm.results import LinesCancelled, OrderPlaced, ProductChanged, RefundO
 from shop_sm.web.forms import parse_product_name
 from shop_sm.web.problems import Problem, refused
 from shop_sm.web.services.authentication import network_of
-from shop_sm.web.services.order_transitions import Step, refusal_of
+from shop_sm.web.services.idempotent_transitions import Step, refusal_of
 from shop_sm.web.services.payments import pay
 
 from . import schemas

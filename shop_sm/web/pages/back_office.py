@@ -38,7 +38,7 @@ from shop_sm.web.forms import (
     parse_seen,
 )
 from shop_sm.web.problems import Problem, refused
-from shop_sm.web.services.order_transitions import refusal_of
+from shop_sm.web.services.idempotent_transitions import refusal_of
 from shop_sm.web.services.retrying_client import WITHIN_S
 
 from .charts import bars

@@ -32,7 +32,7 @@ from shop_sm.web.api.endpoints import order_id
 from shop_sm.web.forms import parse_hidden, parse_quantity, parse_seen
 from shop_sm.web.problems import Problem, failed, refused
 from shop_sm.web.services.authentication import network_of
-from shop_sm.web.services.order_transitions import refusal_of
+from shop_sm.web.services.idempotent_transitions import refusal_of
 from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, FIRST_ATTEMPT, TestProvider, next_attempt, pay
 from shop_sm.web.services.retrying_client import WITHIN_S
 

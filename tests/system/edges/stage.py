@@ -16,7 +16,7 @@ from pathlib import Path
 import attrs
 
 from replog.cli_kit import ExitCode
-from replog.storage.datadir.format import format_directory
+from replog.storage.datadir.create import format_directory
 
 from .rows import Row
 from .warm import WarmStart

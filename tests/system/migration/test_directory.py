@@ -17,7 +17,7 @@ from replog import ReplicaConfig
 from replog.apply.applier import Applier
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
 from replog.node.transport.bind_checks import check_exposure
-from replog.storage.datadir.format import format_directory
+from replog.storage.datadir.create import format_directory
 from replog.storage.datadir.inspection import inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
 from replog.storage.datadir.migration import is_first_release

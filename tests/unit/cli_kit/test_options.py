@@ -16,7 +16,7 @@ from replog.cli.node.init import parse_members
 from replog.cli_kit import parse_endpoints
 from replog.cli_kit.options import parse_range
 from replog.errors import ConfigError
-from replog.storage.datadir.format import cluster_bytes
+from replog.storage.datadir.create import cluster_bytes
 from shop_sm.cli.app import GROUPS as SHOP_GROUPS
 from shop_sm.cli.app import WORDS as SHOP_WORDS
 from tests.repository.imports import files

@@ -14,7 +14,7 @@ STANDING = "paxos/shared/local_state.py"
 ROLES = "paxos/replica.py"
 MEMBERS = "paxos/reconfiguration/change.py"
 DRIVER = "node/driver/driver.py"
-RETENTION = "paxos/catch_up/retention.py"
+RETENTION = "paxos/catch_up/witness_retention.py"
 PREFLIGHT = "paxos/reconfiguration/preflight.py"
 
 MUTANTS = (

@@ -30,7 +30,7 @@ from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.interface.authorization import Role
 from replog.node.transport.authentication import TLS_ONLY
 from replog.pki.ca import Authority
-from replog.storage.datadir.format import format_directory
+from replog.storage.datadir.create import format_directory
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge

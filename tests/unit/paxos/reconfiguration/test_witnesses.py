@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
-from replog.paxos.catch_up.retention import floor_for, spared_through
+from replog.paxos.catch_up.witness_retention import floor_for, spared_through
 from replog.paxos.effects import NoChange, NoChangeCode
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import HeartbeatReply

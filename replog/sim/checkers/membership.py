@@ -94,6 +94,8 @@ class MembershipChecker:
 
     def on_voted(self, record: AcceptedSlot, holders: Collection[NodeId]) -> None:
         """Check, after a new vote, that all quorums for a slot agree on its value and its membership."""
+        if (membership := decode_membership(record.value)) is not None:
+            self._proposed.add(membership)  # a later leader can adopt it, even if no Accept was ever sent
         if not self.of(record.ballot).is_quorum(holders):
             return
         first = self._decided.setdefault(record.slot, _Decided(record.ballot, record.crc))

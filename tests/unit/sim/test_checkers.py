@@ -31,6 +31,7 @@ from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confi
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.sim.checkers.linearizability import ATTEMPTS_PER_S_MAX, LATE_S_MAX, Acknowledged, Answered, History, judge
+from replog.sim.checkers.membership import MembershipChecker
 from replog.sim.checkers.protocol import MESSAGES_BURST, MESSAGES_PER_S, ProtocolChecker, ReadChecker, ViolationFound
 from replog.sim.disk import SimLogStore
 from replog.sim.workload import RegisterWorkload
@@ -589,3 +590,12 @@ def test_a_client_sends_again_in_measure() -> None:
     history.on_again(1, 8.0)
     history.on_again(2, 7.5)
     assert caught(lambda: history.on_again(1, 7.9)) == "bounded retries"
+
+
+def test_a_change_that_only_the_leader_has_accepted_may_still_be_needed() -> None:
+    """A later leader can adopt it although no Accept was sent, so the faults must leave its quorum alive."""
+    n1, n2, n3, n4 = map(NodeId, range(1, 5))
+    checker = MembershipChecker(Membership(1, (n1, n2, n3), (n4,)))
+    change = Membership(2, (n4,), (n1,))
+    checker.on_voted(AcceptedSlot(Slot(1), Ballot(1, n1), 0, encode_value(change)), [n1])
+    assert change in checker.possibly_needed

@@ -47,7 +47,7 @@ class LinkHandler:
 
     Args:
         put: Queues an event for the driver's next iteration.
-        put_at_once: Queues an event and runs a driver iteration immediately.
+        put_and_run_turn: Queues an event and runs a driver iteration immediately.
     """
 
     def __init__(

@@ -34,7 +34,7 @@ class LogPort:
     Args:
         log: Receives warnings, from any thread. The callbacks below run on the event loop's thread.
         put: Queues an event for the driver's next iteration.
-        put_at_once: Queues an event and runs a driver iteration immediately.
+        put_and_run_turn: Queues an event and runs a driver iteration immediately.
         fail: Stops the node with an error.
         is_state_full: Returns whether the state store has run out of space.
     """

@@ -165,7 +165,7 @@ async def test_members_gives_up_on_a_node_that_stays_behind(autojump_clock: trio
 
 CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
     "change_members": lambda client, _: client.change_members(TWO, timeout=3),
-    "carry_out": lambda client, _: submit_change(client, removing("n3"), timeout_s=3),
+    "submit_change": lambda client, _: submit_change(client, removing("n3"), timeout_s=3),
     "join_directory": lambda client, path: join_directory(client, path, "d:1", timeout_s=3),
     "wait_until_retired": lambda client, _: wait_until_retired(
         client,

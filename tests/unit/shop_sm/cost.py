@@ -251,7 +251,7 @@ def measure_directory(folder: Path, products: int, stored_orders: int, measured:
 
 def live_bytes(state_path: Path) -> int:
     """Return the bytes in used LMDB pages. This uses a subprocess, since a process can open a file only once."""
-    command = "import sys; from pathlib import Path; from replog.storage.state.read_only import look_at_state as look; "
+    command = "import sys; from pathlib import Path; from replog.storage.state.read_only import inspect_state as look; "
     command += "print(look(Path(sys.argv[1])).live_bytes)"
     return int(subprocess.run([sys.executable, "-c", command, state_path], check=True, capture_output=True).stdout)
 

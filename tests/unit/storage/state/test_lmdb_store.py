@@ -626,8 +626,8 @@ def test_a_killed_process_leaves_a_whole_flush(path: Path) -> None:
 READ_BESIDE = """
 import hashlib, sys
 from pathlib import Path
-from replog.storage.state.read_only import snapshot_beside
-with snapshot_beside(Path(sys.argv[1])) as found:
+from replog.storage.state.read_only import open_snapshot_read_only
+with open_snapshot_read_only(Path(sys.argv[1])) as found:
     print("held", flush=True)
     sys.stdin.readline()
     print(found.name.hex(), found.applied_through, hashlib.sha256(found.read(0, 2**30)[0]).hexdigest())
@@ -644,7 +644,7 @@ def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
         yield child
 
 
-def test_a_snapshot_beside_its_owner_has_the_same_bytes(path: Path) -> None:
+def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> None:
     """Another process reads what was flushed last, while the owner goes on; this one can't, and is told so."""
     store = open_store(path)
     fill(store, 3000, 1)

@@ -332,7 +332,7 @@ def _check_sizes(*, seed: int = 0, replicas: int | None, steps: int) -> None:
             f"--replicas {replicas}: choose 1 to {SIMULATED_REPLICAS_MAX}, or omit it so that each seed picks a size."
         )
     if steps < 1:
-        raise ConfigError(f"--steps must be at least 1, not {steps}.")
+        raise ConfigError(f"--steps {steps}: the number of steps must be at least 1.")
 
 
 def replay(seed: int, say: Trace, **options: object) -> SeedResult:

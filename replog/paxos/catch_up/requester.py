@@ -148,8 +148,8 @@ class CatchUp:
         """Request missing or corrupt slots, or retry a request that has timed out.
 
         ``holds_next`` means that this node accepted the next slot at the leader's ballot and needs only the leader's
-        commit position. In that case, or if ``listen`` has already requested the slot, the request is delayed by
-        ``resend_interval_s``.
+        commit position. In that case, or if ``listen`` has already requested the slot for a node that does not vote,
+        the request is delayed by ``resend_interval_s``. A voter may be a candidate, so it never waits for a long poll.
         """
         assert self._request is None or self._transfer is None, (self._request, self._transfer)
         asked = self._request or self._transfer
@@ -170,8 +170,8 @@ class CatchUp:
             return
         if not self._has_room or self._goal <= self._local_state.received_through:
             return
-        is_told = holds_next or self._is_awaited()
-        if not is_told or now_s >= self._wanted_since_s + self._options.resend_interval_s:
+        is_expected = holds_next or (self._is_awaited() and not self._local_state.is_voting)
+        if not is_expected or now_s >= self._wanted_since_s + self._options.resend_interval_s:
             self._ask(self.next_wanted, self._goal, now_s)
 
     def listen(self) -> None:

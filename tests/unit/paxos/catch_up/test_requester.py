@@ -454,3 +454,14 @@ def test_who_waits_for_its_disk_listens_to_nothing_more() -> None:
     role.local_state.on_received(Slot(role.catch_up._options.piece_slots_max))
     role.catch_up.listen()
     assert role.turn.sends == []
+
+
+def test_a_voter_does_not_wait_for_a_long_poll_that_it_sent_before_it_could_vote() -> None:
+    """The polled peer may not know that the slot is chosen. A candidate that waited would miss its election."""
+    role = Learning(options=SLOW)
+    role.peers[N2].reply = listening().peers[N2].reply
+    role.catch_up.listen()
+    role.say(N3, 1, 0)
+    assert role.local_state.is_voting
+    role.ask(0.0)
+    assert [outbound.target for outbound in role.turn.sends] == [N2, N3]

@@ -41,6 +41,9 @@ def note_genesis(path: Path, genesis: bytes) -> None:
 
 
 def copy_genesis_to_state(path: Path, state: StateStore) -> None:
-    """Copy the fingerprint of the cluster's first log batch from the ``genesis`` file to ``state``, if it has none."""
+    """Copy the fingerprint of the cluster's first log batch from the ``genesis`` file to ``state``.
+
+    Does nothing if ``state`` already has a fingerprint, or if the file is missing or unreadable.
+    """
     if state.get_record(GENESIS_KEY) is None and (genesis := read_genesis_file(path)):
         state.put_record(GENESIS_KEY, genesis)

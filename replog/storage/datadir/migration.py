@@ -74,7 +74,7 @@ def is_first_release(path: Path) -> bool:
 
 
 def began_in_first_release(path: Path) -> bool:
-    """Return whether the first release formatted the directory ``path``, whether or not it is migrated yet."""
+    """Return whether replog's first release formatted the data directory ``path``, even if it was migrated since."""
     return (path / MIGRATED_FILE).is_file() or is_first_release(path)
 
 

@@ -51,12 +51,12 @@ class Tree:
 
 @attrs.frozen
 class UnfinishedCommit:
-    """The bytes that complete a commit whose tree is durable but whose root page has an old transaction number.
+    """The file write that completes an interrupted LMDB commit, whose data is durable but not yet marked as current.
 
-    If the last step of a commit (the root page write) fails, LMDB restores the old transaction number but leaves the
-    page pointing to the new tree. That tree is already fsynced, and the caller treats the outcome as unknown, so
-    completing the commit is safe. A bit flip in the transaction number looks the same, and then the commit must be
-    completed, or an acknowledged transaction would be lost (P1).
+    The last step of a commit writes a root (meta) page. If that fails, LMDB restores the old transaction number but
+    leaves the page pointing to the new tree. That tree is already fsynced, and the caller treats the outcome as
+    unknown, so completing the commit is safe. A bit flip in the transaction number looks the same, and then the commit
+    must be completed, or an acknowledged transaction would be lost (P1).
     """
 
     transaction: int

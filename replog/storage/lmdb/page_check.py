@@ -43,7 +43,11 @@ _Shape = tuple[Callable[[bytes, int], _Fields], _Fields, Callable[[_Fields], tup
 
 
 class LeafShapes:
-    """A cache of the record layouts (shapes) of the valid leaf pages seen in one tree."""
+    """A cache that speeds up the corruption check of the leaf pages in one LMDB tree.
+
+    It holds the layouts (record offsets, sizes and flags) of leaves that were found valid. For another leaf with the
+    same layout, only the keys need checking.
+    """
 
     def __init__(self) -> None:
         self._shapes: dict[bytes, _Shape] = {}
@@ -51,10 +55,10 @@ class LeafShapes:
         self._records = 0
 
     def keys_of(self, data: bytes, at: int, number: int) -> tuple[bytes, ...] | None:
-        """Return the keys of the LMDB leaf page at offset ``at`` of ``data`` in order, using a cached layout.
+        """Return the keys of the LMDB leaf page at byte ``at`` of ``data`` in order, without parsing each record.
 
-        Returns None if no valid leaf with the same record layout was seen before, or if the page number is not
-        ``number``.
+        This works if an already validated leaf had the same record offsets, sizes and flags. Returns None if none did,
+        or if the page number is not ``number``.
         """
         shape = self._shapes.get(data[at + _SHAPE_AT : at + data[at + _LOWER_AT] + 256 * data[at + _LOWER_AT + 1]])
         if shape is None:
@@ -64,7 +68,11 @@ class LeafShapes:
         return keys_among(fields) if fields[0] == number and fields[1::2] == headers else None
 
     def learn(self, page: bytes, starts: Sequence[int], keys: Sequence[bytes]) -> None:
-        """Cache the record layout of a valid leaf page without overflow values, to check similar pages faster."""
+        """Cache the record offsets, sizes and flags of a valid LMDB leaf page, to check identically laid out pages
+        faster.
+
+        The page must have no values on overflow pages.
+        """
         if len(starts) < 2 or self._records >= _RECORDS_MAX:
             return
         self._records += len(starts)
@@ -233,7 +241,7 @@ class _Check:
                 yield key, self._big_data(data, 0) if flags & _BIG_DATA else data
 
     def _walk_all(self, root: Root) -> tuple[int, int, int]:
-        """Check all trees under a root page, and return the numbers of records, live pages and free pages."""
+        """Check all trees under an LMDB meta page for corruption, and count the records, live pages and free pages."""
         self._used = bytearray(root.last_page + 1)
         self._used[0:2] = b"\1\1"
         entries = self._walk_main(root)
@@ -455,7 +463,10 @@ class _Walk:
             )
 
     def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
-        """Parse the (key, flags, data) of a page. The records must fill the page exactly from ``upper`` to its end."""
+        """Parse the (key, flags, data) of each record in an LMDB page.
+
+        The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
+        """
         size = len(page)
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
         if found != number:
@@ -512,7 +523,8 @@ class _KeyWalk(_Walk):
     def run(self) -> None:
         """Check every leaf page of the sub-database for corruption.
 
-        This is the hot loop: a leaf with ordered keys and an already seen record layout costs a single call.
+        This is the hot loop. A leaf costs a single call if its keys are in order and an already validated leaf had the
+        same record offsets, sizes and flags.
         """
         keys_of, is_before, size = self._shapes.keys_of, operator.lt, self._check.page_size
         for children, bounds in self.leaf_groups():

@@ -75,7 +75,8 @@ def pinned_rows(
 ) -> Iterator[tuple[lmdb.Transaction[bytes], tuple[Any, ...]]]:
     """Yield a read transaction and its trees, for a caller that reads most rows and verifies their checksums.
 
-    Unlike ``pinned``, this checks only the root pages, as the owner does. A full check would double the time.
+    Unlike ``pinned``, this checks only LMDB's two meta pages for corruption, as the node itself does. Checking every
+    page would double the time.
     """
     with contextlib.ExitStack() as stack:
         transaction, _env, trees, *_ = _pin_and_check(path, layout, check_roots, next_step, stack, buffers=False)

@@ -227,7 +227,10 @@ class GroupCommit:
 
     @property
     def _has_written_a_step(self) -> bool:
-        """Whether compaction is due under load: as much was written since the last step as one step deletes."""
+        """Whether the log has grown by as much as one compaction step deletes, since the last such step.
+
+        If so, another step is due even under load, so that compaction keeps up with the writes.
+        """
         return (
             self._records_since_compaction >= self._compaction_slots_max or self._bytes_since_compaction >= _STEP_BYTES
         )
@@ -315,9 +318,10 @@ class GroupCommit:
         )
 
     def _compact(self) -> bool:
-        """Run one compaction step. Return False if the disk is full and a reader pins the free pages.
+        """Delete one bounded batch of old log slots.
 
-        A later request tries the step again.
+        Returns False if the disk is full and an open read transaction stops LMDB from reusing free pages. The next
+        compaction request then tries again.
         """
         try:
             self._compacted_through = self._store.compact(self._compact_through, slots_max=self._compaction_slots_max)

@@ -54,11 +54,11 @@ from .write_batch import LogTransaction, MergedWrites, join_writes
 
 
 class UnchosenSum:
-    """The number of accepted slots above ``chosen_through``, and the sum of their checksums.
+    """The count and the checksum sum of the log slots that are accepted but not yet known to be chosen.
 
     Every transaction stores both, so recovery detects a record that has vanished or reverted to an older valid version
-    (P10). Slots arrive and become chosen in ascending order, so they are kept as runs. Only a slot that is accepted
-    again needs individual handling.
+    (P10). Slots arrive and become chosen in ascending order, so they are tracked in sorted batches. Only a slot that is
+    accepted again needs individual handling.
     """
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class UnchosenSum:
         self._runs: deque[tuple[list[Slot], list[int]]] = deque()
 
     def store(self, slots: list[Slot], checksums: list[int]) -> None:
-        """Add or replace the checksums of ``slots``, which must ascend."""
+        """Add ``slots``, which must ascend, to the checksum sum of unchosen slots, replacing their older checksums."""
         if not slots:
             return
         if self._runs and slots[0] <= self._runs[-1][0][-1]:
@@ -87,9 +87,10 @@ class UnchosenSum:
                 self._runs.appendleft((slots[leaving:], checksums[leaving:]))
 
     def _joined_with(self, slots: list[Slot], checksums: list[int]) -> tuple[list[Slot], list[int]]:
-        """Merge the given slots with all tracked unchosen slots, and return the result, leaving nothing tracked.
+        """Remove all tracked unchosen slots, and return them merged with ``slots``, as sorted slots and their
+        checksums.
 
-        If a slot is in both, the given checksum takes precedence.
+        This handles slots that are accepted again: the checksum in ``checksums`` replaces the tracked one.
         """
         newest: dict[Slot, int] = {}
         for run in (*self._runs, (slots, checksums)):
@@ -424,5 +425,5 @@ def _need_bytes(records: list[AcceptedSlot]) -> int:
 
 
 def _appended_bytes(records: list[AcceptedSlot]) -> int:
-    """Return an upper bound for the disk space of appended records, which fill every page more than half."""
+    """Return an upper bound for the disk space of records appended to the log, whose pages are over half full."""
     return sum([len(record.value) for record in records]) * 33 // 16 + len(records) * _APPENDED_OVERHEAD_BYTES

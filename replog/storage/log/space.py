@@ -225,16 +225,21 @@ class LogSpace:
         return False
 
     def _has_free_pages(self, need_bytes: int) -> bool:
-        """Return whether reusable pages cover twice ``need_bytes``. LMDB cannot reuse recently freed pages yet."""
+        """Return whether a write of ``need_bytes`` fits into the space that the log file already has.
+
+        Twice that amount must be free, because LMDB cannot reuse recently freed pages yet.
+        """
         if self._is_blocked_by_reader(2 * need_bytes):
             return False
         ahead_bytes = self._spare_bytes + self._reserved_bytes
         return self._last_page_bytes() - self._live_bytes() + ahead_bytes >= 2 * need_bytes
 
     def _is_blocked_by_reader(self, need_bytes: int) -> bool:
-        """Return whether the disk is full while a reader stops LMDB from reusing free pages.
+        """Return whether the disk is full while an open read transaction stops LMDB from reusing free pages.
 
-        A commit would then fail midway. ``bytes_max`` does not count as full here: the file may exceed it meanwhile.
+        A commit would then fail midway. Reaching the log's size limit (``bytes_max``) does not count as a full disk
+        here:
+        the file may exceed that limit while the reader is open.
         """
         if not self._is_refused and self._disk_bytes() >= need_bytes:
             return False

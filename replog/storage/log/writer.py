@@ -1,14 +1,19 @@
 """The thread that writes the log and reports which writes are durable.
 
+The fsync happens in ``journal/file.py``, not here: ``Journal.append`` writes to the write-ahead journal through an
+``O_DSYNC`` descriptor, which acts as a write plus fdatasync. Checkpoints, and writes that bypass the journal, use the
+fsync of an LMDB commit instead.
+
 While one group is being written, new writes queue up and form the next group (group commit). A slower disk thus gives
 larger groups, without any artificial delay. ``group_commit`` decides what to do next; this module provides the thread
 and the waiting. The thread also runs checkpoints, so a hanging checkpoint shows up as a stalled log.
 
-Writes complete in submission order. P1 holds because the caller sends a message only after ``on_durable`` covers its
-write. A failure is reported once and stops all writing; an fsync is never retried. A full disk is not a failure: the
-group waits for space, which looks like a slow disk to the replica.
+Writes complete in submission order. The caller sends a message only after ``on_durable`` reports that the write behind
+that message is durable (P1). A failure is reported once and stops all writing; an fsync is never retried. A full disk
+is not a failure: the group waits for space, which looks like a slow disk to the replica.
 
-If a write on the caller's thread hangs, the caller cannot report that. The idle log thread detects it instead.
+On a fast disk, the caller may write on its own thread (``write_inline``). If such a write hangs, the caller cannot
+report that. The idle log thread detects the stall instead.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ class BackupWriter:
         return self._sum.hexdigest()
 
     def records(self) -> dict[bytes, bytes]:
-        """Return the applier's records (sessions and metadata) from the stream."""
+        """Return the metadata records (such as client sessions) from the snapshot stream written to this backup."""
         return dict(_records(lambda position, size: os.pread(self._descriptor, size, PAGE_BYTES + position)))
 
     def finish(self, facts: BackupFacts, path: Path) -> None:
@@ -152,7 +152,7 @@ def _create_locked(partial: Path) -> int:
 
 
 def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
-    """Yield the applier's records from a snapshot stream, skipping the frames of state machine data."""
+    """Yield the metadata records (such as client sessions) of a snapshot stream, skipping the state machine's data."""
     position = 0
     previous = b""
     while header := read(position, HEADER.size + 8):
@@ -211,7 +211,7 @@ class BackupFile:
         return os.pread(self._descriptor, size, PAGE_BYTES + position)
 
     def records(self) -> dict[bytes, bytes]:
-        """Return the applier's records (sessions and metadata) from the backup."""
+        """Return the metadata records (such as client sessions) stored in the backup."""
         return dict(_records(self._read))
 
     def check(self, progress: Progress = lambda _done, _all: None) -> None:

@@ -228,7 +228,7 @@ class StateEnvironment(StateFile):
     def rows(
         self, tree: int, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Container[bytes]
     ) -> tuple[list[Row], bytes | None]:
-        """Return the first rows of a key range, and the key up to which no row is left out (None for the whole range).
+        """Return the first rows of a key range, and the last key returned if more rows may follow (otherwise None).
 
         Returns at most ``count`` rows, or fewer if they are large. Keys in ``covered``, for which the caller has a
         newer value, are returned with an empty value.
@@ -415,10 +415,10 @@ def _first_rows(
 
 
 def check_roots_of(data_path: Path) -> int:
-    """Check the state file's root pages and length, and return its size. A truncated file would cause SIGBUS.
+    """Check the state file's LMDB meta pages and length, and return its size. A truncated file would cause SIGBUS.
 
-    Also completes a flush that lacks only its root page (``UnfinishedCommit``). Raises ``Damaged``, ``StorageError`` or
-    ``OSError``.
+    Also completes a commit that was interrupted at its last step, the meta page write. Raises ``Damaged``,
+    ``StorageError`` or ``OSError``.
     """
     with data_path.open("rb", buffering=0) as file:
         descriptor = file.fileno()

@@ -44,7 +44,7 @@ class StateSnapshot(Protocol):
 
 
 class StateStore(Protocol):
-    """An ordered key-value store for the state machine's data, with a second map for the applier's records.
+    """An ordered key-value store for the state machine's data, with a second map for metadata such as client sessions.
 
     ``write`` changes only memory. ``flush`` makes the changes durable in one transaction, so data, sessions and
     ``applied_through`` always agree. After a crash, the store is exactly as of an earlier flush.
@@ -78,10 +78,10 @@ class StateStore(Protocol):
         """Return one of the applier's records (a session, ``applied_through``, the digest or log time), or None."""
 
     def put_record(self, key: bytes, value: bytes | None) -> None:
-        """Store one of the applier's records, or delete it if ``value`` is None."""
+        """Store a metadata record (such as a client session), or delete it if ``value`` is None."""
 
     def scan_records(self, prefix: bytes) -> Iterable[tuple[bytes, bytes]]:
-        """Iterate over the applier's records whose keys start with ``prefix``, in ascending order."""
+        """Iterate in key order over the metadata records (such as client sessions) whose keys start with ``prefix``."""
 
     @property
     def durable_through(self) -> Slot:
@@ -94,8 +94,9 @@ class StateStore(Protocol):
     def begin_flush(self, applied_through: Slot, late: Iterable[tuple[bytes, bytes | None]] = ()) -> bool:
         """Freeze all changes so far for the next ``flush``. Return False if a flush is still in progress.
 
-        ``late`` holds more of the applier's records. The store may defer iterating it to the flushing thread, so that
-        slow encoding does not block the caller. Those records are readable once the flush is done.
+        ``late`` holds more metadata records (such as client sessions) for this flush. The store may defer iterating it
+        to the flushing thread, so that slow encoding does not block the caller. Those records are readable once the
+        flush is done.
         """
 
     def flush(self) -> None:

@@ -262,7 +262,10 @@ class LmdbStateStore:
     # --- scrub ---
 
     def scrub(self, start: bytes) -> tuple[bytes, list[Damaged]]:
-        """Verify a bounded number of rows: first the data, then the applier's records. Raises ``StorageError``."""
+        """Verify the checksums of a bounded number of rows: first the state machine's data, then the metadata records.
+
+        Raises ``StorageError``.
+        """
         tree, key = (start[0], start[1:]) if start else (DATA, b"")
         try:
             next_key, keys = self._environment.scrub(tree, key)

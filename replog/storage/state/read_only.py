@@ -130,7 +130,10 @@ class _Pinned(StateFile):
 
 
 class ReadOnlyRecords:
-    """Read-only access to the applier's records in a state file. Implements ``apply.records.Records``."""
+    """Read-only access to the metadata records (such as client sessions) in a state file.
+
+    Implements ``apply.records.Records``.
+    """
 
     def __init__(self, path: Path, read: Callable[[bytes, bytes], bytes | None]) -> None:
         self._file = StateFile(path)

@@ -128,7 +128,10 @@ class Generation:
         self.pairs.update(changes)
 
     def whole(self) -> Changes:
-        """Return all changes for a flush, including the lazily computed ones, which are cached in case of a retry."""
+        """Return all buffered changes for a flush, including the deferred ones in ``late``.
+
+        The deferred changes are computed once and kept, in case the flush is retried.
+        """
         made = dict(self.late)
         self.late = made.items()
         return self.pairs | made
@@ -144,7 +147,10 @@ class Generation:
         return keys[first : min(last, first + count_max)]
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:
-        """Return the first ``count`` changes in a key range, and the key up to which none is left out (None: all)."""
+        """Return the first ``count`` buffered changes in a key range, and the last key returned.
+
+        That key is None if there are fewer than ``count`` changes, so that the result covers the whole range.
+        """
         keys = self.keys_between(start, stop, count_max=count, is_reverse=is_reverse)
         pairs = self.pairs
         return {key: pairs[key] for key in keys}, keys[-1] if len(keys) == count else None
@@ -190,7 +196,10 @@ class GenerationView:
 
     @property
     def emptied(self) -> EmptyRanges:
-        """The key ranges known to hold only deleted rows, which a scan may skip; none once the buffer changes."""
+        """The key ranges known to hold only deleted rows, which a scan may skip.
+
+        No range may be skipped once the write buffer has changed since this view was taken.
+        """
         return EmptyRanges() if any(self._overwritten_since()) else self._generation.emptied
 
     def between(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> tuple[Changes, bytes | None]:

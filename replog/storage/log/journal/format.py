@@ -110,9 +110,9 @@ class Ring:
 
 @cache
 def _sectors(payload_bytes: int) -> struct.Struct:
-    """Return a ``Struct`` that splits a payload into disk sectors.
+    """Return a ``Struct`` that splits a journal record's bytes into one piece per disk sector.
 
-    Its first field is empty, so that one ``join`` puts the sector header before every sector.
+    The first piece is empty, so that joining the pieces with the sector header puts a header before every sector.
     """
     return struct.Struct("0s" + f"{SECTOR_PAYLOAD_BYTES}s" * (payload_bytes // SECTOR_PAYLOAD_BYTES))
 

@@ -171,7 +171,10 @@ class _JournalScan:
         return f"{name} is corrupt"
 
     def _head_at(self, place: int) -> int | None:
-        """Return the body length of the record at block ``place``; None if its number or header is wrong."""
+        """Return the body length of the journal record that starts at block ``place``.
+
+        Returns None if the record lacks the expected sequence number, or if its header is invalid.
+        """
         offset = place * BLOCK_BYTES
         if _kind(self._ring, STAMP.unpack_from(self._data, offset), self._sequence) is not _Sector.NEW:
             return None
@@ -265,7 +268,10 @@ def _nothing(mark: JournalMark) -> JournalContents:
 
 
 def _closed(ring: Ring, data: bytes, mark: JournalMark) -> JournalContents:
-    """Check a journal after a clean shutdown. A record that the log lacks means that the log was rolled back."""
+    """Check that a cleanly closed journal has no record that the LMDB log lacks.
+
+    Such a record means that the log was rolled back, which the result reports as corruption.
+    """
     highest = highest_stamp(ring, data, mark.covered)
     if highest == mark.covered:
         return _nothing(mark)

@@ -157,7 +157,7 @@ class JournaledLogStore:
     # --- writing ---
 
     def write(self, writes: list[LogWrite]) -> None:
-        """Make a batch of writes durable in the journal, or in LMDB if there is no journal or it is too large."""
+        """Make a batch of writes durable in the journal, or in LMDB if there is no journal or the batch is too big."""
         journal = self._journal
         if journal is None:
             self.log.write(writes)
@@ -217,7 +217,7 @@ class JournaledLogStore:
         self._age_s = max(CHECKPOINT_AGE_S, CHECKPOINT_SHARE * (self._clock() - began_s))
 
     def _begin_overlay(self) -> None:
-        """Reset the in-memory copy of journaled writes. They must all be in LMDB, where readers now look."""
+        """Empty the in-memory copy of journaled writes. Those writes must be in LMDB, where readers look next."""
         self._overlay = Overlay(self.log.position.compacted_through)
         self._checkpoint_at_s = math.inf
 

@@ -39,7 +39,10 @@ WRITE_BUFFER_BYTES_MAX = 32 * 2**20
 
 
 def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
-    """Return this event loop's function to wait for a readable socket. Trio's costs a third as much as anyio's."""
+    """Return the running event loop's function that waits for a socket to become readable.
+
+    Under trio this is trio's own function, which costs a third as much as anyio's.
+    """
     try:
         is_trio = sniffio.current_async_library() == "trio"
     except sniffio.AsyncLibraryNotFoundError:

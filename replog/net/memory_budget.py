@@ -48,7 +48,10 @@ class Budget:
         return self.held_bytes > self._bytes_max // 2
 
     def hold(self, link: Holder, held_bytes: int) -> None:
-        """Set the memory that ``link`` holds. Over the limit, close the largest holders, which may include ``link``."""
+        """Record how many buffered bytes ``link`` holds.
+
+        If the shared budget is then exceeded, the links that hold the most are closed, possibly including ``link``.
+        """
         share = self._shares.get(link)
         if share is None:
             if not held_bytes:

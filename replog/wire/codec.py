@@ -129,7 +129,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
 
 
 def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
-    """Build the ``Hello`` with which a node describes itself from the fields of its ``Welcome``."""
+    """Build a node's opening handshake message (``Hello``) from the fields of its handshake reply (``Welcome``)."""
     return Hello(
         welcome.cluster,
         welcome.node,

@@ -35,7 +35,10 @@ class HandshakeScheduler:
 
     @asynccontextmanager
     async def turn(self, link: HandshakingLink) -> AsyncIterator[None]:
-        """Wait until ``link`` may run one handshake step. A closed link is let through, so the caller must check."""
+        """Wait until ``link`` may run one step of its TLS handshake.
+
+        The wait also ends for a link that has closed, so the caller must check that the link is still open.
+        """
         try:
             if self._current is None:
                 self._current = link

@@ -37,7 +37,7 @@ class Audit:
             self._log.info("audit_done", who=caller.who, what=what, other=caller.link.peer_address, **facts)
 
     def on_change_proposed(self, caller: Caller, version: int) -> None:
-        """Log who asked for a membership change, so that the record survives if this node crashes."""
+        """Log who asked for a membership change when it is proposed, in case this node crashes before the commit."""
         facts = {"who": caller.who, "what": "change_members", "other": caller.link.peer_address, "version": version}
         self.proposed_change = facts
         self._log.info("audit_proposed", **facts)

@@ -33,9 +33,9 @@ class NodePosition:
         return self.applier.restored
 
     def gone_through(self, slot: Slot) -> Slot:
-        """Return the last slot that a client can no longer read from this node's log, when it asks for ``slot``.
+        """Return the end of the range of slots that is unavailable to a client that reads the log from ``slot``.
 
-        That is the compaction point, or ``slot`` itself if it is corrupt here and no peer can repair it.
+        That is the compaction point, or ``slot`` itself if that slot is corrupt here and no peer can repair it.
         """
         is_lost = self._replica.is_damaged(slot) and self._replica.peers.are_without(slot)
         return slot if is_lost else self._replica.compacted_through

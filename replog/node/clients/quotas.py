@@ -63,7 +63,10 @@ class Rates:
         self._full_at_s: dict[Hashable, float] = {}
 
     def take(self, tenant: Hashable, commands: int, size: int, now_s: float) -> bool:
-        """Return whether a request is within the rate limit, and charge it if so. A large one overdraws the bucket."""
+        """Return whether a request is within its client's rate limit, and if so charge it to the token bucket.
+
+        A large request may overdraw the bucket.
+        """
         full_at_s = max(self._full_at_s.pop(tenant, now_s), now_s)
         is_free = full_at_s < now_s + BURST_S
         if is_free:

@@ -130,7 +130,10 @@ class ClientReads:
             self._redirect(link)
 
     def refuse_waiting(self) -> None:
-        """Reject confirmed reads after losing leadership, because this node may apply their slots late or never."""
+        """Reject the linearizable reads that are waiting for their read index to be applied, after losing leadership.
+
+        This node may now apply those slots late or never.
+        """
         waiting, self._waiting = self._waiting, []
         for ready in waiting:
             for read_id in ready.read_ids:
@@ -199,7 +202,9 @@ class ClientReads:
         return ANSWERS_BYTES_MAX - link.unsent_bytes - self._answer_bytes.get(link, 0)
 
     def _hold(self, read: _PendingRead) -> None:
-        """Park a read until its connection has buffer space. A partly answered read resumes first."""
+        """Park a read until its client's connection has buffer space for the answer. Partly answered reads resume
+        first.
+        """
         held = self._held.setdefault(read.caller.link, deque())
         (held.appendleft if read.answered else held.append)(read)
 

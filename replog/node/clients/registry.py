@@ -212,7 +212,10 @@ class Clients:
     # --- submissions ---
 
     def may_submit(self, link: ClientLink, key: bytes) -> bool:
-        """Return whether a connection may submit in this session: it already uses it, or is below its session limit."""
+        """Return whether a client connection may submit commands in the given session.
+
+        It may if it already uses that session, or if it is below the limit on sessions per connection.
+        """
         return self._routes.get(key) is link or len(self._keys.get(link, ())) < SESSIONS_A_LINK_MAX
 
     def on_submit(self, link: ClientLink, message: Submit, submission: Submission, refusal: Refusal | None) -> None:
@@ -232,7 +235,7 @@ class Clients:
             )
 
     def is_awaited(self, key: bytes) -> bool:
-        """Return whether a connected client is waiting for the outcomes of this session key."""
+        """Return whether a connected client is waiting for command results in the session with this key."""
         return key in self._routes
 
     def on_outcomes(self, outcomes: Iterable[Outcome], timing: SlotTiming | None = None) -> None:

@@ -60,7 +60,10 @@ class ApplyDelay:
         return self._until_s + self._gather_s / 2
 
     def goes_on(self, waiting_bytes: int, now_s: float) -> bool:
-        """Return whether a follower may keep delaying chosen slots to batch them. If not, restart the timer."""
+        """Return whether this follower may keep postponing chosen slots, to apply them in one batch.
+
+        If it may not, the timer for the next batch is restarted.
+        """
         replica = self._replica
         is_early = now_s < self._until_s and waiting_bytes < GATHERED_BYTES_MAX
         if (
@@ -75,7 +78,7 @@ class ApplyDelay:
         return False
 
     def end(self) -> None:
-        """Stop delaying chosen slots for good, because the node is stopping or the application reads the state."""
+        """Permanently stop batching chosen slots before applying, because the node is stopping or its state is read."""
         self._gather_s, self._until_s = 0.0, -math.inf
 
 
@@ -165,9 +168,10 @@ class ApplyQueue:
             self._released_bytes += len(record.value)
 
     def begin_turn(self, turn: int, now_s: float) -> float:
-        """Start a driver iteration, and return its time budget in seconds.
+        """Reset the apply queue for a new event-loop iteration, and return that iteration's time budget in seconds.
 
-        Incoming events could use up every iteration, so every second one applies the backlog of chosen slots first.
+        Incoming events could use up every iteration and starve the state machine. So while applying is behind,
+        odd-numbered iterations apply the backlog of chosen slots before they handle events.
         """
         self.is_awaited = self.is_awaited and self.applier.is_inside_slot
         self.is_first = self._is_late and turn % 2 == 1
@@ -220,9 +224,9 @@ class ApplyQueue:
         return self._is_late
 
     def _propose_settings(self) -> bool:
-        """Propose this leader's session settings if they differ from those in force. Return whether it did so.
+        """Propose this leader's client session settings if they differ from the replicated ones in force.
 
-        The leader first applies everything that was chosen before its election.
+        The leader first applies everything that was chosen before its election. Returns whether a proposal was made.
         """
         replica, established_at = self._replica, self._replica.established_at
         if established_at is None:

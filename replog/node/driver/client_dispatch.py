@@ -163,7 +163,10 @@ class ClientDispatcher:
             self._clients.close(caller.link)
 
     def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
-        """Handle a client's messages until time runs out. Return the rest, or none if the client has left."""
+        """Handle a client's messages until the event-loop iteration's time budget is spent.
+
+        Returns the unhandled messages, or an empty list if the client has disconnected.
+        """
         caller = self._callers.get(event.client)
         if caller is None:
             return []
@@ -225,10 +228,10 @@ class ClientDispatcher:
         return permitted
 
     def _closes_known_session(self, caller: Caller, message: ClientMessage) -> bool:
-        """Return whether the message closes a session whose status this node knows.
+        """Return whether the message closes a client session that this node knows to be open or closed.
 
-        Closing needs the session's secret but no role. Otherwise a client that lost its role could never learn the
-        outcome of its last command.
+        Such a message is exempt from the role check: closing needs only the session's secret. Otherwise a client that
+        lost its role could never learn the outcome of its last command.
         """
         submission = admit(message, caller.name) if isinstance(message, Submit) else None
         return isinstance(submission, CloseSession) and self._jobs.is_open(submission) is not None

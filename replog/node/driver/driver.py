@@ -342,7 +342,10 @@ class Driver:
             self.replica.on_written(ticket)
 
     def _on_slot_damaged(self, event: SlotDamaged) -> None:
-        """Re-read a slot that another thread reported corrupt: it may have been repaired or compacted since."""
+        """Confirm another thread's report of a corrupt log slot by re-reading the slot, then tell the Paxos core.
+
+        The slot may have been repaired or compacted since the report.
+        """
         try:
             self._log_port.read(event.slot, event.slot, slots_max=1, bytes_max=APPLY_BYTES)
         except Damaged:
@@ -410,7 +413,10 @@ class Driver:
             self._log_port.compact(through)
 
     def _on_swapped(self, applied_through: Slot) -> None:
-        """Switch to a snapshot received from a peer and drop the log below it. The core is told afterwards (P6)."""
+        """Switch to a snapshot received from a peer, and start dropping the log entries that the snapshot replaces.
+
+        The Paxos core is told that the installation is complete only after the log has been updated (P6).
+        """
         self.apply_queue.on_snapshot_installed()
         self.applier = self.position.applier = self.apply_queue.applier
         self.replica.on_state_replaced()

@@ -144,7 +144,8 @@ class IdentityCheck:
         return ""
 
     def _is_about_this_history(self, event: IdentityAnswered, now_s: float) -> bool:
-        """Return whether the answering peer belongs to this cluster, and not to an old cluster with the same name.
+        """Return whether the peer that answered the wiped-disk check is in this cluster, not an old one of the same
+        name.
 
         A node started from an old cluster's directory must not stop nodes that have acknowledged commands of their own.
         A peer that was already running when this node started empty counts as a member: the startup check merely failed

@@ -70,7 +70,7 @@ class Thrifty:
         """
 
     def follow(self, peers: Iterable[NodeId]) -> None:
-        """Set the peers, in the order in which they are picked for a quorum. Known peers keep their order."""
+        """Set the order in which peers are preferred for a quorum. Known peers keep their order; new ones go last."""
         there = dict.fromkeys(peers)
         self._order = list(dict.fromkeys(peer for peer in (*self._order, *there) if peer in there))
 
@@ -184,7 +184,7 @@ class PeerSender:
         return is_lone
 
     def release(self, ticket: int) -> None:
-        """Send the messages that were waiting for the log writes numbered up to ``ticket``, which are now durable."""
+        """Send the messages that were held until the log writes numbered up to ``ticket`` became durable."""
         held = self._held
         if not held or held[0][0] > ticket:
             return

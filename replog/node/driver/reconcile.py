@@ -46,7 +46,7 @@ def reconcile(
 
 
 def _newest_stamp(log: LogStore, applied_through: Slot, recovered: Recovered) -> int:
-    """Return the newest timestamp among the log entries that are chosen but not applied (P11)."""
+    """Return the newest timestamp in the chosen but unapplied log entries, so that log time never goes back (P11)."""
     last = recovered.chosen_through
     above = max(applied_through, recovered.compacted_through, last - STAMPS_SLOTS)
     return max((_stamp_at(log, Slot(number)) for number in range(above + 1, last + 1)), default=0)

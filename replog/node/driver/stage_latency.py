@@ -47,8 +47,9 @@ class _Slot(msgspec.Struct, gc=False):
     """The time spent waiting while the state machine applied other slots."""
 
     def hold_up(self, seconds: float, now_s: float) -> None:
-        """Count up to the last ``seconds`` of this slot's latency as apply time, because a slow command blocked the
-        node.
+        """Attribute a stall of the event loop to this slot's apply stage, because a slow command caused the stall.
+
+        Up to ``seconds`` are moved out of the latency stage that the slot is currently in.
         """
         seconds = min(seconds, now_s - (self.chosen_s or self.durable_s or self.proposed_s))
         self.held_up_s += seconds
@@ -246,11 +247,13 @@ class Slowest:
         return took_s > self._above_s or not self._is_in_span(time_ms)
 
     def _is_in_span(self, time_ms: int) -> bool:
-        """Return whether ``time_ms`` is in the current window, allowing for a small backward clock step."""
+        """Return whether ``time_ms`` is in the current window for tracking slow slots, allowing a small clock step
+        back.
+        """
         return self._ends_ms - 2 * SLOW_FOR_MS < time_ms < self._ends_ms
 
     def add(self, slot: SlowSlot) -> None:
-        """Add a slot, and evict the fastest one if the window is full."""
+        """Record a slow slot. If the current time window's list is full, drop the slot with the lowest latency."""
         if not self._is_in_span(slot.at_ms):
             self._spans = ([], self._spans[0] if 0 <= slot.at_ms - self._ends_ms < SLOW_FOR_MS else [])
             self._ends_ms = slot.at_ms + SLOW_FOR_MS

@@ -95,7 +95,10 @@ class AddressBook:
         return found
 
     def refusal_of(self, peer: NodeId, incarnation: bytes, version: int = 0) -> str:
-        """Return why a node that claims to be ``peer``, at membership ``version``, is refused, or an empty string."""
+        """Return why a connection from node ``peer`` must be refused, or an empty string to accept it.
+
+        ``version`` is the membership version that the peer reports.
+        """
         if peer == self._node:
             return (
                 f"this address leads back to {node_name(peer)} itself, and is not the other member's: `replog member "

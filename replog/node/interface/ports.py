@@ -40,7 +40,7 @@ class LogPort(Protocol):
         """
 
     def compact(self, through: Slot) -> None:
-        """Return whether the log is so short of space that slots retained for peers should be compacted too."""
+        """Start compacting the log: remove the slots up to ``through``. A ``Compacted`` event reports completion."""
 
     def is_short(self) -> bool:
         """Return whether the log is so short of space that slots retained for lagging peers should be compacted too."""
@@ -75,7 +75,7 @@ class PeerPort(Protocol):
         """Close the peer's connection without waiting for the peer. ``PeerClosed`` follows, then a reconnect."""
 
     def follow(self, routes: Mapping[NodeId, Route]) -> None:
-        """Maintain connections to these peers. Others are no longer dialed, but their connections stay open."""
+        """Maintain connections to the given peers. Other peers are no longer dialed, but stay connected."""
 
 
 class ClientPort(Protocol):

@@ -187,7 +187,11 @@ def _is_own_ballot(sender: NodeId, ballot: Ballot, round_max: int) -> bool:
 
 
 def _is_valid_promise(promise: Promise) -> bool:
-    """Return whether a part of a Promise has a valid index, and only plausible entries above the chosen slots (P3)."""
+    """Return whether one piece of a multi-part Promise message is well formed (P3).
+
+    Its piece number must be in range. Its accepted entries must lie at most ``SLOTS_AHEAD_MAX`` above the sender's last
+    chosen slot, and have no ballot above the promised one.
+    """
     first, last = promise.chosen_through + 1, promise.chosen_through + SLOTS_AHEAD_MAX
     return promise.piece < promise.piece_count <= SLOTS_AHEAD_MAX and all(
         first <= record.slot <= last and record.ballot <= promise.ballot for record in promise.accepted

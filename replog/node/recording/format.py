@@ -109,7 +109,7 @@ class Seen(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """A recording entry: an event that was queued during a driver iteration, by the call in the next entry."""
+    """A recording entry for an event that was queued mid-iteration, by the driver call that is recorded next."""
 
     event: RecordedEvent
 

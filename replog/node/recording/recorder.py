@@ -188,8 +188,9 @@ class Recorder:
         return self._is_inside and not self._is_calling
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = _unchanged) -> _T:
-        """Make a call and record its result. Replay does not need calls outside a driver iteration, so they are
-        skipped.
+        """Perform one of the driver's outgoing calls, and record the call and its result.
+
+        A call outside a driver iteration is performed but not recorded, because replay does not need it.
         """
         if not self._is_inside:
             return act()
@@ -316,7 +317,10 @@ class _Files:
 
 
 def _move(path: Path, target: Path) -> None:
-    """Rename ``path`` to ``target``. If ``path`` is missing, delete ``target`` so that runs are never mixed."""
+    """Rename a recording file from ``path`` to ``target``.
+
+    If ``path`` is missing, ``target`` is deleted, so that files of different runs are never mixed.
+    """
     if path.exists():
         path.replace(target)
     else:

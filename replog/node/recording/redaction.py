@@ -53,7 +53,7 @@ class Contents:
         return data if self.is_kept else bytes(len(data))
 
     def key(self, key: bytes) -> bytes:
-        """Replace a session key with its substitute."""
+        """Replace a client session's key with a salted substitute, so that the recording hides the real key."""
         return key if self.is_kept else session_key(self._secret(key))
 
     def _stand_in(self, key: bytes) -> bytes:
@@ -140,10 +140,10 @@ class Contents:
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:
-        """Redact a ``Submit``, replacing its session secret and key with substitutes that match only if the originals
-        did.
+        """Redact a client's ``Submit`` message for the recording.
 
-        The substitute key is not bound to a client name, so the secret alone authorizes it.
+        The session secret and key are replaced by substitutes, which match each other only if the originals did. The
+        substitute key is not bound to a client name, so the secret alone authorizes it.
         """
         try:
             key = decode_submission(message.submission).key

@@ -18,7 +18,7 @@ class Alarm:
         """The deadline, on trio's clock."""
 
     def set(self, at_s: float) -> None:
-        """Move the deadline earlier or later. Moving it costs far less than a needless wakeup."""
+        """Move the timer's deadline earlier or later. Rescheduling costs far less than a needless wakeup."""
         self.at_s = at_s
         self._scope.deadline = at_s
 

@@ -44,8 +44,9 @@ class LogRetention:
             self._steps[node] = _Step(applied_through, now_s, peer.asked_round)
 
     def held_through(self, through: Slot, now_s: float) -> Slot:
-        """Return how far the log may be compacted, at most to ``through``, without dropping slots that these peers
-        need.
+        """Return the highest slot, at most ``through``, up to which the log may be compacted.
+
+        Later slots are still needed by peers that are catching up after receiving a snapshot.
         """
         if not self._steps:
             return through

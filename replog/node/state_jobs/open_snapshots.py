@@ -62,7 +62,10 @@ class OpenSnapshots:
         entry.on_read(request.target, now_s)
 
     def find(self, request: Asked, newest: Slot, now_s: float) -> StateSnapshot | None:
-        """Return the requested snapshot if it is usable, or else an up-to-date one. None means one must be opened."""
+        """Return the open snapshot that should serve a chunk request, or None if a new snapshot must be opened.
+
+        That is the requested snapshot if it is still usable, or else one that matches the current state.
+        """
         entry = self._kept.get(request.snapshot)
         if entry is None or (isinstance(request.target, int) and self._is_below_log(entry)):
             entry = next((one for one in self._kept.values() if one.snapshot.applied_through >= newest), None)
@@ -123,11 +126,10 @@ class OpenSnapshots:
                 self._close(entry)
 
     def make_room(self, now_s: float) -> None:
-        """Close the open snapshots after a flush ran out of space: they stop LMDB from reusing pages and growing its
-        map.
+        """Close the open snapshots after a state flush ran out of space, so that LMDB can reuse pages and grow its map.
 
-        If the flush also failed with none open, they are not the cause. Peers may then keep fetching, because this
-        state may be the only copy of data that they need.
+        If a flush also failed while no snapshot was open, the snapshots are not the cause. Peers may then keep
+        fetching, because this state may be the only copy of data that they need.
         """
         is_fetched = any(self._is_fetched(one, now_s) for one in self._kept.values())
         if not (self.are_harmless and is_fetched):

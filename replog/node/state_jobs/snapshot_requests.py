@@ -23,7 +23,9 @@ class SnapshotRequests:
         """The requests of each requester; read-only for callers."""
 
     def add(self, request: Asked) -> None:
-        """Queue a request. If the requester is at its limit, drop its oldest request, which it has abandoned."""
+        """Queue a snapshot chunk request. A requester at its queue limit loses its oldest, presumably abandoned,
+        request.
+        """
         requests = self.waiting.setdefault(request.target, [])
         if request not in requests:
             requests.append(request)
@@ -41,7 +43,9 @@ class SnapshotRequests:
         return request
 
     def put_off(self, target: NodeId | ClientLink, snapshot: bytes, position: int) -> None:
-        """Requeue an unfinished request at the back, unless it is from a peer that has since sent a new one."""
+        """Move an unfinished chunk request to the back of the queue, unless a peer has replaced it with a newer
+        request.
+        """
         if not isinstance(target, int):
             self.add(SendPiece(target, snapshot, position))
         elif target not in self.waiting:

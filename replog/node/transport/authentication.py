@@ -38,7 +38,10 @@ class TlsPolicy:
 
     @property
     def shown(self) -> Credentials | TlsOptions:
-        """The TLS credentials for this node's outgoing requests. The files are not re-read: they may be half copied."""
+        """The loaded TLS credentials, for this node's outgoing requests.
+
+        The certificate files are not re-read here, because an operator may be halfway through replacing them.
+        """
         return self.credentials or TLS_OFF
 
     async def on_accepted(self, link: Link) -> None:

@@ -60,7 +60,7 @@ class CertificateReloader:
         """The state of the files when they were last reported as unusable, to avoid repeating the warning."""
 
     def look_now(self) -> None:
-        """Request an immediate reload. An error is logged even if it was logged before."""
+        """Request an immediate reload of the TLS files. A failure is logged even if the same one was logged before."""
         self._refused = None
         self._is_wanted.set()
 

@@ -119,7 +119,10 @@ class _ConnectionsByOwner:
                 del self._of[owner]
 
     def close_one(self, *, is_newest: bool = False, above: int = 0) -> bool:
-        """Close a connection of the owner that has the most, if it has over ``above``. Return whether one closed."""
+        """Close one connection of the host or client identity with the most connections, if it has more than ``above``.
+
+        Returns whether a connection was closed.
+        """
         most = max(self._of.values(), key=len, default={})
         if len(most) <= above:
             return False
@@ -149,7 +152,10 @@ class ConnectionLimiter:
         return len(self._pending) + len(self._visitors) + len(self._clients)
 
     def receive(self, link: Link) -> None:
-        """Register a pending connection. At the limit, evict the oldest one of the host that has the most."""
+        """Register a new connection whose handshake is still pending.
+
+        At the limit on pending connections, the host with the most of them loses its oldest one.
+        """
         if len(self._pending) >= self.count.guests:
             self._pending.close_one()
         self._pending.add(link, _host_of(link))
@@ -157,8 +163,8 @@ class ConnectionLimiter:
     def seat(self, link: Link, *, is_visitor: bool) -> str:
         """Give a client a connection slot after its handshake. Return the reason for a refusal, or an empty string.
 
-        If all slots are taken, a client identity or address that has at least two more connections than the newcomer's
-        loses one.
+        If all slots are taken, the client identity or address with the most connections loses its newest one, provided
+        that it has at least two more than the new client's identity or address.
         """
         self._pending.discard(link)
         host, name = _host_of(link), str(link.principal) if link.principal.kind else ""

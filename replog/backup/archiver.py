@@ -275,7 +275,7 @@ class Archiver:
                 del self._digests[slot]
 
     def _close(self) -> None:
-        """Finish the open segment, after checking that its predecessor is unchanged."""
+        """Finish writing the open archive segment, after checking that the previous segment file is unchanged."""
         if self._writer is None:
             return
         writer, self._writer = self._writer, None

@@ -44,7 +44,7 @@ _DATA_FILE: Final = "data.mdb"
 
 
 def _ignore(_text: str) -> None:
-    """Ignore a progress message."""
+    """Discard a progress message. This is the default progress callback."""
 
 
 class SurveyedDirectory(msgspec.Struct, frozen=True, kw_only=True):

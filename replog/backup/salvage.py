@@ -253,7 +253,11 @@ class _Logs:
         self._check_log_time()
 
     def _chosen_at(self, slot: int, last: Slot) -> dict[bytes, Path]:
-        """Map each distinct value of ``slot`` to a directory that has it, using only logs chosen through ``last``."""
+        """Map each distinct value that the surviving logs hold for ``slot`` to one directory that holds it.
+
+        Only logs that are committed at least up to slot ``last`` are read. More than one entry means that the logs
+        conflict.
+        """
         return {
             record.value: remnant.path
             for remnant, log in zip(self._remnants, self._logs, strict=True)
@@ -263,11 +267,11 @@ class _Logs:
         }
 
     def _check_log_time(self) -> None:
-        """Raise ``Refused`` if a shorter log has a later timestamp than a longer one.
+        """Raise ``Refused`` if the timestamps show that the surviving logs are from different clusters.
 
-        Timestamps never decrease within one cluster's log (P11), so such logs cannot share a history. Logs with the
-        same
-        first-batch fingerprint (genesis) are known to be from one cluster and are not compared.
+        Timestamps never decrease within one cluster's log (P11), so a shorter log cannot have a later timestamp than a
+        longer one. Logs with the same first-batch fingerprint (genesis) are known to be from one cluster and are not
+        compared.
         """
         ends = [(one, log.chosen_through, *_log_time(log)) for one, log in zip(self._remnants, self._logs, strict=True)]
         for (short, _, short_ms, _), (long, _, long_ms, is_sure) in combinations(sorted(ends, key=itemgetter(1)), 2):
@@ -310,8 +314,8 @@ class _Logs:
 def _log_time(log: PinnedLog) -> tuple[int, bool]:
     """Return the newest timestamp near the end of a log, and whether it is certainly the newest in the whole log.
 
-    The end of a log may hold any number of values without a timestamp, such as the one that each new leader writes, and
-    timestamps from older ballots. A compacted or corrupt slot may have held the newest timestamp.
+    The last slot alone is not enough: the final slots may have no timestamp (such as a new leader's first entry), or an
+    older one from an earlier ballot. A compacted or corrupt slot may have held the newest timestamp.
     """
     stamps: list[int] = []
     below = log.chosen_through + 1
@@ -332,7 +336,7 @@ def values_left(found: Survey) -> Iterator[tuple[Slot, bytes]]:
 
 
 def _refuse_two(paths: Collection[Path], how: str) -> None:
-    """Raise ``Refused`` if ``paths`` names several directories, whose logs conflict in the way that ``how`` says."""
+    """Raise ``Refused`` for conflicting logs if ``paths`` has several directories. ``how`` describes the conflict."""
     if len(paths) > 1:
         raise Refused(
             f"{' and '.join(map(str, paths))} {how}. Either they are from two clusters with the same name, or one was "

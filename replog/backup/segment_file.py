@@ -170,8 +170,8 @@ def read_segment(segment: Segment) -> Iterator[tuple[Slot, bytes]]:
 def end_of(chain: Sequence[Segment]) -> dict[Slot, bytes]:
     """Return the archive's last slots, starting at the last one with a timestamp. Raises ``Damaged`` or ``OSError``.
 
-    The archiver compares them with the running cluster's log. Only a timestamped slot tells two clusters apart; the
-    others, such as those of a leader change, are equal in all logs.
+    The archiver compares these slots with the running cluster's log to detect a recreated cluster. A timestamped slot
+    is needed for that, because slots without one, such as a new leader's first entry, can be identical in two clusters.
     """
     end: dict[Slot, bytes] = {}
     for segment in reversed(chain):

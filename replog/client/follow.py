@@ -92,10 +92,10 @@ class Follower:
     async def entries(self, cluster: bytes) -> AsyncGenerator[LogEntry, None]:
         """Yield log entries in slot order, forever. ``cluster`` is the required cluster id, or empty to accept any.
 
-        After an iteration raises or is cancelled, the caller creates a new generator. The time spent without reaching a
-        node carries over to it, so a caller that polls with short timeouts still learns of an outage. A completed
-        handshake resets that time, because a quiet node may simply have an idle log. A connection attempt that was cut
-        short by cancellation does not count, because the node may be healthy but distant.
+        After an iteration raises or is cancelled, the caller creates a new generator. The outage timer (the time spent
+        without reaching a node) keeps running across generators, so a caller that polls with short timeouts still
+        learns of an outage. A completed handshake resets the timer, because a quiet node may simply have an idle log. A
+        cancelled connection attempt does not add to the timer, because the node may be healthy but distant.
         """
         self._cluster = cluster
         self._waiting_since_s = None
@@ -264,7 +264,10 @@ class FollowedLog(AsyncIterator[LogEntry]):
 
     @property
     def genesis(self) -> str:
-        """The identity of the log (``NodeStatus.genesis``). Empty before the first command, or if no node knows it."""
+        """The log's unique id (``NodeStatus.genesis``), which tells a recreated cluster from the original.
+
+        It is empty before the log's first command, or if no node knows it.
+        """
         return self._follower.genesis
 
     @property

@@ -156,7 +156,10 @@ class IoLoop:
             connection.on_rested()
 
     def _on_replaced(self, error: ClusterReplaced) -> None:
-        """Stop accepting new calls. Commands in flight are resent to the new cluster, which may know their outcome."""
+        """Stop accepting new calls, because the cluster was restored from a backup or recreated.
+
+        Commands in flight are resent to the new cluster, which may know their outcome.
+        """
         self.cluster = error.cluster
         self.on_replaced(error)
         self._protocol.retire(str(error))

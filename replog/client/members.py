@@ -169,7 +169,9 @@ def lost_to_another(version: int) -> ChangeRefused:
 
 
 def advice_for(code: str) -> str:
-    """Return the advice for a refused membership change. A newer release may send an unknown refusal code."""
+    """Return what the operator should do about a refused membership change. Tolerates unknown codes from newer
+    releases.
+    """
     return next((step for known, step in REFUSAL_STEPS.items() if known.value == code), "see the leader's log")
 
 

@@ -79,7 +79,9 @@ class TracedClient(Client):
                 raise
 
     def _begin_trace(self, span: Span) -> int:
-        """Attach a sampled span's trace id to the next batch. Return the wall-clock start time in nanoseconds."""
+        """Send the span's trace id, if sampled, with the next batch of commands. Return the wall-clock time in
+        nanoseconds.
+        """
         context = span.get_span_context()
         if span.is_recording() and context.trace_flags.sampled:
             self._io_loop.trace(f"00-{context.trace_id:032x}-{context.span_id:016x}-01")

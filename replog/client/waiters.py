@@ -35,8 +35,10 @@ class Parked:
         self.waiter: Any = None
 
     def leave(self, _raise_cancel: object = None) -> trio.lowlevel.Abort:
-        """Handle cancellation of the waiting task. This has the signature of trio's abort callback, to avoid a closure
-        per wait.
+        """Handle cancellation of the task that is waiting on this object.
+
+        The signature matches trio's abort callback, so that trio can call this method without a new closure for each
+        wait.
         """
         self.waiter = None
         return trio.lowlevel.Abort.SUCCEEDED

@@ -276,7 +276,10 @@ def _is_taken(identity: Identity, members: Members) -> bool:
 
 
 def _can_leave(voter: str, members: Members) -> bool:
-    """Return whether ``voter`` can be removed now: more than half of the other voters must be non-witnesses (M10)."""
+    """Return whether ``voter`` can be removed now.
+
+    More than half of the remaining voters must store the state, that is, must not be log-only witnesses (M10).
+    """
     others = [other for other in members.voters if other != voter]
     return sum(other in members.witnesses for other in others) < len(others) / 2
 
@@ -292,7 +295,8 @@ async def _exchanged(
 ) -> Members:
     """Add the rejoining node's new id as a learner, and return the new members.
 
-    The same change removes the old id, unless witnesses would then make up half or more of the voters (M10).
+    The same change removes the old id, unless witnesses (voters that store the log but no state) would then make up
+    half or more of the voters (M10).
     """
     becoming, identity = rejoining.becoming, rejoining.identity
     assert becoming is not None

@@ -66,7 +66,10 @@ class Change:
 
     @property
     def wipeable(self) -> tuple[str, ...]:
-        """The removed nodes whose directories may be wiped. It omits a node whose address another member now has."""
+        """The removed nodes whose data directories may be wiped.
+
+        A removed node is omitted if another member now has its address.
+        """
         before, taken = self.before.addresses, {*self.after.addresses.values()}
         return tuple(name for name in self.planned.gone if before.get(name) and before[name] not in taken)
 

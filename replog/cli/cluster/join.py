@@ -129,7 +129,10 @@ def _resumable() -> Iterator[None]:
 
 @contextmanager
 def _needing_a_quorum() -> Iterator[None]:
-    """Add disaster recovery advice to an ``Unavailable`` error from the block, as a quorum may have lost its data."""
+    """Add disaster recovery advice to any ``Unavailable`` error raised in the ``with`` block.
+
+    The cluster may be unavailable because a majority of its nodes lost their data, which joining a node cannot repair.
+    """
     try:
         yield
     except Unavailable as error:
@@ -255,7 +258,7 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
 
 
 def _predecessor(joined: _Joined) -> str:
-    """Return the voter that has the new learner's address and that the learner should replace, or "" if none does."""
+    """Return the voter that the new learner should replace because they share an address, or "" if there is none."""
     members = joined.members
     address = members.addresses.get(joined.name, "") if joined.name in members.learners else ""
     return next((voter for voter in members.voters if address and members.addresses.get(voter) == address), "")
@@ -264,10 +267,11 @@ def _predecessor(joined: _Joined) -> str:
 def _intact_member(
     directory: Path, members: Members, status: NodeStatus, others: Collection[NodeStatus]
 ) -> _Joined | None:
-    """Return the directory's node if it is still a member with an intact log and so need not rejoin; else None.
+    """Check whether a rejoin is unnecessary: return the directory's node if it is a member with an intact log, else
+    None.
 
-    Two faults show only in the peers' statuses. The disk was rolled back if its log is shorter than a peer has seen. It
-    was reformatted if the peers reject its data directory id (incarnation).
+    Two faults show only in the peers' statuses. The disk was rolled back if the node's log is shorter than a peer has
+    seen. The disk was reformatted if the peers reject its data directory id (incarnation).
 
     Raises:
         Refused: The directory belongs to another cluster, so its node would never be accepted.

@@ -168,7 +168,11 @@ def _about_directory(config: ReplicaConfig) -> Iterator[str]:
 
 
 def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
-    """Return the initial membership if the configuration lists the same nodes, or else the membership in the log."""
+    """Return the membership to check the configured members against.
+
+    This is the cluster's initial membership if the configuration lists exactly those nodes. Otherwise it is the
+    membership in the node's log, if that can be read.
+    """
     from contextlib import suppress
 
     from replog.storage.datadir.inspection import inspect
@@ -218,8 +222,8 @@ def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:
 def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
     """Yield warnings about a data directory that replog's first release created.
 
-    Starting the node migrates such a directory irreversibly. Unlike others, it also lets the node listen on a
-    non-loopback address without TLS.
+    Starting the node migrates such a directory irreversibly. A node with such a directory may also listen on a
+    non-loopback address without TLS, which is normally refused.
     """
     from replog.node.transport.bind_checks import check_exposure
     from replog.storage.datadir.migration import began_in_first_release, is_first_release

@@ -37,9 +37,9 @@ def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
 
 
 def agreeing(standing: Sequence[tuple[str, int, str]]) -> tuple[int, int]:
-    """Return the number of replicas known to share one state, and the number that possibly do.
+    """Count the replicas that have identical state, and return (confirmed count, possible count).
 
-    Replicas at different slots cannot be compared, so they count as possibly agreeing.
+    Digests are comparable only at the same slot, so replicas at other slots add only to the possible count.
     """
     at_slots: dict[int, Counter[str]] = {}
     for _node, slot, digest in standing:
@@ -85,7 +85,7 @@ class MembersReport:
 
 @attrs.frozen(kw_only=True)
 class SavedReport:
-    """The time of the cluster's latest backup, the last archived slot, and the backup that it was restored from."""
+    """The backup part of the cluster status: latest backup time, last archived slot, and source backup if restored."""
 
     backup_time_ms: int = 0
     archived_through: int = 0
@@ -175,7 +175,7 @@ def _rival_histories(standing: QuorumAnalysis) -> list[str]:
 def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
     """Return the operator advice for a cluster that lost its quorum because data directories were reformatted.
 
-    The list is empty for any other cluster. If it is not, it replaces all other advice.
+    The caller shows this advice instead of all other advice. For any other cluster, return an empty list.
     """
     section = 'see "a majority was formatted again" in docs/OPERATING.md'
     if rivals := " and ".join(member.node for member in standing.rivals):

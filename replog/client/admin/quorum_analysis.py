@@ -201,10 +201,10 @@ class QuorumAnalysis:
 
     @property
     def rivals(self) -> list[MemberReport]:
-        """The nodes that may hold the original data of a cluster whose majority was reformatted.
+        """The nodes that may still hold the original data after a majority of the voters was reformatted.
 
-        They have the same cluster name but a different log, and have recorded other data directory ids for a quorum of
-        this cluster's voters.
+        The reformatted voters form a new cluster with the old name. These nodes belong to a cluster of that name with a
+        different log, and they remember different data directory ids for a quorum of the voters.
         """
         return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
 

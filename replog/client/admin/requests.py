@@ -79,7 +79,9 @@ async def ask_statuses(
 async def _ask_all(
     addresses: Iterable[str], timeout_s: float, tls: TlsChoice
 ) -> tuple[dict[str, NodeStatus], list[Unavailable]]:
-    """Return the statuses as ``ask_statuses`` does, and the errors of the nodes that did not answer."""
+    """Poll the given nodes and the members that they report. Return their statuses, and the errors of those that
+    failed.
+    """
     found: dict[str, NodeStatus] = {}
     failures: list[Unavailable] = []
     asked: set[str] = set()

@@ -87,7 +87,7 @@ class StateReader:
         self._write(link, self._position)
 
     def _request_ahead(self, link: Link, size: int) -> None:
-        """Request the following chunks in advance, assuming that each has ``size`` bytes."""
+        """Pipeline the download by requesting upcoming snapshot chunks, assuming that each has ``size`` bytes."""
         self._requested_to = max(self._requested_to, self._position)
         while self._requested_to < self._position + _AHEAD * size:
             self._write(link, self._requested_to)

@@ -321,9 +321,7 @@ def _saved(statuses: Sequence[NodeStatus]) -> SavedReport:
 
 
 def _absent(view: _PollResult, known: _ClusterFacts) -> Iterator[MemberReport]:
-    """Yield a status row that marks a member as down if a different node answers at its address and it answered nowhere
-    else.
-    """
+    """Yield a "down" status row for each member that was not found because a different node answers at its address."""
     name = known.names.get(view.address, "")
     if not view.node or not name or known.has_answered(name):
         return
@@ -396,11 +394,11 @@ def _resolved(address: str) -> set[tuple[str, int]]:
 def is_incarnation_accepted(name: str, incarnation: str, statuses: Iterable[NodeStatus]) -> bool:
     """Return whether node ``name`` runs on the data directory that its peers know, and so was not reformatted (P9).
 
-    ``incarnation`` is the directory's id. The result is True if a peer has recorded that id, or if no peer has met the
-    node.
+    ``incarnation`` is the directory's id. The result is True if a peer has recorded that id, or if no peer has ever
+    connected to the node.
 
-    Nodes with an empty log are ignored if another node has data. Reformatted nodes accept each other, and they may have
-    met an empty directory under the name of the node that holds the data.
+    If any peer has data, the records of peers with an empty log are ignored. Those peers may have been reformatted
+    themselves, so they could vouch for another reformatted node or reject the node that holds the data.
     """
     relevant = [status for status in statuses if status.node == name or name in status.met | status.incarnations]
     informed = [status for status in relevant if status.chosen_through] or relevant

@@ -48,8 +48,9 @@ class AbandonedSessions:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the oldest abandoned session cannot be closed, because the client now authenticates under another
-        identity than its owner.
+        """Whether the client is unable to close its oldest abandoned session.
+
+        Only the identity that opened a session may close it, and the client now authenticates under a different one.
         """
         return bool(self._foreign) and next(iter(self._first), 0) in self._foreign
 

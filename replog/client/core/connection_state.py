@@ -141,7 +141,7 @@ class Connection:
             self._was_useful = True
 
     def on_not_leader(self, message: NotLeader, now_s: float) -> bool:
-        """Handle a redirect. Return True to disconnect and go to the leader, or False to stay with this node."""
+        """Handle a "not leader" reply. Return True to reconnect to the leader, or False to stay with this node."""
         if message.leader and message.leader == self._node:
             self._move(Event.LEADS)
             return False

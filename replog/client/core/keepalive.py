@@ -59,8 +59,8 @@ class AdaptiveTimeout:
             self._until_s = now_s + PATIENT_S
 
     def on_needed(self, now_s: float) -> None:
-        """Extend the period of the increased ping timeout, because a node answered later than the normal timeout
-        allows.
+        """Keep the raised ping timeout in force for longer, because a node just took more than the normal timeout to
+        reply.
         """
         if now_s < self._until_s:
             self._until_s = now_s + PATIENT_S
@@ -70,7 +70,7 @@ class AdaptiveTimeout:
         return self._times if now_s < self._until_s else 1
 
     def answer_s(self, times: int) -> float:
-        """Return the seconds allowed between a ping and its reply, for the multiplier ``times``."""
+        """Return how many seconds a node has to answer a ping when the normal timeout is multiplied by ``times``."""
         return times * self._hung_after_s - self._ping_after_s
 
 

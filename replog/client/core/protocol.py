@@ -113,7 +113,7 @@ class ClientProtocol:
     # --- connection lifecycle ---
 
     def limit(self, submission_bytes_max: int) -> None:
-        """Adopt the submission size limit that the connected node announced."""
+        """Apply the maximum request size that the connected node announced to this client's commands and reads."""
         self.session.limit(submission_bytes_max)
         self.reads.limit(submission_bytes_max)
 

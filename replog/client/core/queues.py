@@ -54,7 +54,10 @@ class Pending:
         return min(self.first, self.unresolved_from or self.first)
 
     def abandon_call(self, call: Call) -> None:
-        """Record that the caller of ``call`` gave up before all replies arrived."""
+        """Record that the caller of ``call`` gave up while its sent commands were unanswered.
+
+        The commands may still run, so later linearizable reads wait for their outcome.
+        """
         if call.is_sent and call.left:
             self.abandoned_through = max(self.abandoned_through, call.first_sequence + len(call.payloads) - 1)
 
@@ -106,7 +109,7 @@ class Pending:
     def is_whole_and_certain(self, call: Call) -> bool:
         """Return whether all commands of ``call`` are unanswered and were sent only to the current leader.
 
-        If that leader rejects them, none of them can have run.
+        If so, a refusal from that leader proves that no command of the call ran.
         """
         numbers = range(call.first_sequence, call.first_sequence + len(call.payloads))
         return self.doubtful.isdisjoint(numbers) and all(number in self.calls for number in numbers)

@@ -74,9 +74,10 @@ class PendingRequest(Parked):
         self.error: ReplogError | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """Return the exception for a request that got no reply, with the message ``why``.
+        """Return the exception to raise for a request that got no reply.
 
-        Its type is ``kind``, unless a subclass knows that the request may have taken effect.
+        ``kind`` is the exception class and ``why`` is the message. A subclass may use another exception class if the
+        request may have taken effect.
         """
         return kind(why)
 
@@ -122,10 +123,10 @@ class AdminRequest(PendingRequest):
         self.answer: Answering | None = None
 
     def ended(self, why: str, kind: type[ReplogError]) -> ReplogError:
-        """Return the exception for an administrative request that got no reply.
+        """Return the exception to raise for an administrative request that got no reply.
 
-        It is ``OutcomeUnknown`` if the request has side effects and a leader may have received it, and otherwise of
-        type ``kind``.
+        The exception is ``OutcomeUnknown`` if the request has side effects and a leader may have received it. Otherwise
+        it is an instance of the exception class ``kind``.
         """
         if (self.is_sent or self.is_doubtful) and not self._is_read_only:
             return OutcomeUnknown.of_request(f"the request was sent and may take effect: {why}")
@@ -201,13 +202,14 @@ class Reads:
         (self._stale if read.is_stale else self._linearizable).append(read)
 
     def _put_back(self, read: Read) -> None:
-        """Put a read back at the front of the queue, so that it is not stuck behind newer reads that wait for a
-        command.
+        """Requeue a read at the front of the queue for a retry.
+
+        At the back it could be stuck behind newer linearizable reads, which may be waiting for a command's outcome.
         """
         (self._stale if read.is_stale else self._linearizable).appendleft(read)
 
     def abandon_call(self) -> None:
-        """Make the next ``end_overdue`` scan all reads, so that it drops one whose caller was cancelled."""
+        """Note that a read's caller was cancelled, so that the next timeout check (``end_overdue``) drops that read."""
         self._next_deadline_s = -math.inf
 
     def ask(self, question: AdminRequest) -> None:
@@ -222,7 +224,9 @@ class Reads:
         return bool(self._linearizable) and self._linearizable[0].behind >= answered_below
 
     def end_held(self, answered_below: CommandPosition) -> None:
-        """Fail the reads that wait for a command whose outcome this client can never learn."""
+        """Fail the linearizable reads that are waiting for a timed-out or cancelled command whose outcome can never be
+        learned.
+        """
         reason = (
             "an abandoned command of this client may still be applied. Its session was opened under another name "
             "(client identity), so this client cannot close it. Create a new client."

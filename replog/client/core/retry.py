@@ -69,7 +69,7 @@ class Retry:
         return True
 
     def retry_now(self, now_s: float) -> None:
-        """Allow one immediate retry. If that was already tried without success, back off and probe instead."""
+        """Let the next retry skip the backoff delay. If an immediate retry has already failed, back off instead."""
         if self._has_retried_now:
             self.pause(now_s)
             self.begin_probing()
@@ -149,9 +149,11 @@ class Resending:
     def begin(self, pending: Pending, *, is_probe: bool) -> list[int]:
         """Return the sequence numbers of the commands to resend now, limited by the resend window.
 
-        With ``is_probe``, the client is testing whether the leader accepts commands again, and the rest follow after
-        the first reply. If the first command due has been answered meanwhile, nothing is resent: each later command was
-        answered too, or the replica will report it as skipped (``SequenceGap``).
+        With ``is_probe``, the client is testing whether the leader accepts commands again, so the remaining commands
+        are resent only after the first reply.
+
+        If the first command scheduled for resending has been answered meanwhile, nothing is resent. Each later command
+        was either answered too, or the replica will request it again (``SequenceGap``).
         """
         again = pending.from_number(self.due_from)
         is_needless = not again or (again[0] != self.due_from and not self.held_from)
@@ -171,9 +173,10 @@ class Resending:
         return again
 
     def withdraw(self) -> None:
-        """Cancel the resend that ``begin`` started, because its commands were not sent after all.
+        """Undo ``begin``, which recorded a resend, because the commands were not sent after all.
 
-        Otherwise the replica's reports about the previous resend would be ignored as outdated.
+        Otherwise the client would ignore a replica's requests for missing commands, assuming that they predate this
+        resend.
         """
         self._began, self._acknowledged_below = self._before
         self.due_from = self.held_from = 0

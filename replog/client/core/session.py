@@ -206,7 +206,9 @@ class ClientSession:
         return self._abandoned.take(now_s) + submissions if self.is_accepting else submissions
 
     def _take_own(self, now_s: float) -> list[Submit]:
-        """Return the submissions of the current session, or the one that opens a session."""
+        """Return the current session's commands to send or resend now, or the request to open a session if none is
+        open.
+        """
         retry, pending = self._retry, self._pending
         if not self.is_accepting or (retry.is_retrying and not retry.may_send(now_s)):
             return []
@@ -483,8 +485,9 @@ class ClientSession:
             self._wake(call)
 
     def retire(self, why: str) -> None:
-        """Fail all unsent calls because the cluster was replaced. Sent commands are resent, as the new cluster may know
-        them.
+        """Fail all unsent calls because the cluster was restored from a backup or recreated.
+
+        Commands that were already sent are still resent, because the new cluster may know their outcome.
         """
         self.identity.retired, self._is_replaced = why, True
         self._give_up(list(self._backlog.calls), f"because {why}.")

@@ -44,9 +44,10 @@ class Identity:
         self._is_timed = is_timed
 
     def set_name(self, name: str) -> None:
-        """Store the identity under which the nodes know this client.
+        """Store the authenticated name under which the nodes know this client.
 
-        If the session is not open yet, recompute its ownership key, which depends on the secret and this identity.
+        If the session is not open yet, also recompute the key that proves who owns the session, which is derived from
+        the session's secret and this name.
         """
         if name != self.name:
             self.name = name

@@ -43,7 +43,10 @@ class Setup:
 
 
 class ClusterPool:
-    """Suspended clusters, created by ``open_cluster_pool``. ``on`` resumes one of them for a measurement."""
+    """A set of clusters that are suspended with SIGSTOP, so that they use no CPU while another one is measured.
+
+    ``open_cluster_pool`` creates the pool. The method ``on`` resumes one cluster for a measurement.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

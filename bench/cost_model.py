@@ -56,9 +56,10 @@ def fit(loads: Sequence[Load]) -> Prices:
 
 
 def _solve_non_negative(shares: numpy.ndarray) -> list[float]:
-    """Solve ``shares @ prices = 1`` for the cost model's coefficients by least squares.
+    """Fit the cost model's CPU prices (per slot, frame and command) by non-negative least squares.
 
-    A coefficient that comes out negative is set to zero, and the others are fitted again.
+    The system to solve is ``shares @ prices = 1``, with one row per workload. A price that comes out negative is set to
+    zero, and the others are fitted again.
     """
     active = list(range(shares.shape[1]))
     while active:

@@ -28,7 +28,9 @@ Verdict = Literal["higher", "lower", "inconclusive", "no interval"]
 
 @attrs.frozen
 class Ratio:
-    """The estimated ratio of a metric between two systems. Each time the clusters are recreated gives one sample.
+    """The estimated ratio of a metric, such as throughput, between two systems.
+
+    The benchmark recreates both clusters several times, and each pair of new clusters gives one sample of the ratio.
 
     Attributes:
         value: The geometric mean of the samples, or NaN without data.
@@ -66,9 +68,9 @@ def paired(ours: Iterable[Measurement], theirs: Iterable[Measurement]) -> list[P
 def estimate_ratio(pairs: Iterable[Pair], metric: Metric) -> Ratio:
     """Estimate ``metric`` of the first system divided by ``metric`` of the second, with a confidence interval.
 
-    Each time the clusters were recreated gives one sample, and its measurements are pooled before the division. A stall
-    then counts by its length, even if it fills a whole measurement. A sample is left out if the metric is not positive
-    for both systems.
+    The benchmark recreates both clusters several times, and each pair of new clusters gives one sample of the ratio. A
+    cluster's measurements are pooled before the division, so that a stall is weighted by its duration even if it lasts
+    a whole measurement. A sample is left out unless the metric is positive for both systems.
     """
     by_instance: dict[int, list[Pair]] = {}
     for pair in pairs:

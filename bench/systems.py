@@ -60,8 +60,8 @@ class Cluster(abc.ABC):
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         """Return the command line of a load generator that runs ``plan`` in short bursts on request (``--slices``).
 
-        A system with ``needs_fresh_cluster`` need not implement this, because each of its bursts is a call of
-        ``measure``.
+        A system that needs a new cluster for every measurement (``needs_fresh_cluster``) need not implement this,
+        because the benchmark calls ``measure`` for each of its bursts instead.
         """
         raise BenchError(f"{type(self).__name__} has no load generator that supports interleaved runs (--slices).")
 

@@ -214,7 +214,11 @@ class AuditPage(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
 
 
 class LoginAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """A customer's credentials. ``epoch`` is a revocation counter: sessions issued under a lower value are invalid."""
+    """A customer's credentials.
+
+    ``epoch`` is a counter that is incremented to log the customer out everywhere. A login session that was issued under
+    a lower value is invalid.
+    """
 
     customer: str
     name: str

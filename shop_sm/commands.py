@@ -214,11 +214,12 @@ class CheckOut(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class CancelLines(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=18):
-    """Cancel part of an unshipped order, at most once per ``reference``. If the part was paid for, a refund is due.
+    """Cancel part of an unshipped order. If the part was paid for, a refund is due.
 
-    ``tells_kinds`` makes the shop distinguish cancellations from returns. If it is true, a reference that a return
-    already used is refused with ``CancellationDiffers``. If it is false, as in older commands, this command is treated
-    as a retry of a return that has the same reference and lines.
+    ``reference`` is the caller's ID for this cancellation, and each ID is applied at most once. ``tells_kinds`` decides
+    what happens if a return of goods has already used the same ID. If it is true, this command is refused with
+    ``CancellationDiffers``. If it is false, as in older commands, this command counts as a retry of that return,
+    provided that the lines match.
     """
 
     order: str
@@ -239,7 +240,10 @@ class OpenFeed(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
 
 
 class MarkRead(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=22):
-    """Record that ``reader`` has processed the change feed through ``event``. The position never moves backwards."""
+    """Record that the change feed consumer ``reader`` has processed all events up to and including number ``event``.
+
+    A consumer's recorded position never moves backwards.
+    """
 
     reader: str
     event: int

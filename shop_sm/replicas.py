@@ -35,12 +35,12 @@ HANGING_POLLS_MAX = 10
 
 @attrs.frozen
 class Survey:
-    """The result of checking the shop version on all replicas.
+    """The result of asking every replica for its shop version, to check that it supports this release's commands.
 
     Attributes:
         older: The members that run an older version.
         silent: The members that did not respond.
-        hanging: The members of ``silent`` that accepted the connection.
+        hanging: The members that accepted the connection but did not respond; a subset of ``silent``.
     """
 
     older: tuple[str, ...]
@@ -112,9 +112,9 @@ async def wait_for_replicas(log: Client) -> None:
 
 
 async def reason_to_wait(log: Client, *, waits_for_hung: bool) -> str:
-    """Return the reason why commands cannot be sent yet, or an empty string.
+    """Return why this client must not send commands yet (an outdated or hung replica), or an empty string if it may.
 
-    An unresponsive replica delays the caller only briefly, because it may be down permanently.
+    An unresponsive replica delays the client only briefly, because the replica may be down permanently.
     """
     try:
         found = await survey_replicas(log, 4 * ANSWERED_WITHIN_S)

@@ -11,7 +11,10 @@ from .order_status import Status
 
 
 class ProductStored(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """The product is now at ``revision``, which is 1 for a new product. Identical content keeps the revision."""
+    """A successful result: the product was stored and is now at ``revision``, which is 1 for a new product.
+
+    Storing a product again with identical content does not increase its revision.
+    """
 
     sku: str
     revision: int
@@ -73,7 +76,10 @@ class TermsSet(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):
 
 
 class LinesCancelled(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11):
-    """The order was reduced by ``value_minor`` to ``total_minor``. ``is_owed`` is true if a refund is due."""
+    """The result of a partial cancellation or return: the order's total fell by ``value_minor`` to ``total_minor``.
+
+    Both amounts are in minor currency units, such as cents. ``is_owed`` is true if the customer is due a refund.
+    """
 
     order: str
     reference: str
@@ -343,7 +349,10 @@ class CartDiffers(Refusal, frozen=True, tag=43):
 
 
 class UnitsDiffer(Refusal, frozen=True, tag=44):
-    """A refusal of a shipment or return: the caller gave ``units`` items, but the order now has ``expected``."""
+    """A refusal of a shipment or return, because the order's item count is not what the caller assumed.
+
+    ``units`` is the count that the caller sent, and ``expected`` is the order's current count.
+    """
 
     order: str
     units: int

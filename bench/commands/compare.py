@@ -170,7 +170,10 @@ def _print_lines(
 
 @attrs.frozen
 class _Gap:
-    """A system's median failover time. If ``is_over`` is false, the trial ended mid-outage: ``ms`` is a lower bound."""
+    """A system's median failover time, ``ms``.
+
+    ``is_over`` is false if the measurement ended before the system recovered. ``ms`` is then only a lower bound.
+    """
 
     ms: float
     is_over: bool
@@ -228,8 +231,9 @@ def _print_systems(systems: Sequence[System], gaps: dict[str, _Gap], missing: di
 def _ratios(series: Series, all_series: Sequence[Series]) -> dict[str, Any]:
     """Return replog's performance relative to another system's measurements, ``series``, at the same concurrency.
 
-    Of replog's results, the one with the most connections is used, because it matches the other systems' connection
-    count. replog may be faster over one connection, but that is a different workload, and the table shows both.
+    replog is measured with several numbers of client connections. The ratio uses the highest, because it matches the
+    other systems' connection count. replog may be faster over one connection, but that is a different workload, and the
+    table shows both.
     """
     rows = [each for each in all_series if each.system == Replog.name and _is_pair(each, series)]
     if not rows:

@@ -57,7 +57,10 @@ class _Interval:
         }
 
     def following(self, now: float) -> _Interval:
-        """Start the next reporting interval. A gap between replies carries over into it."""
+        """Return empty statistics for the next reporting interval.
+
+        The time of the last reply is carried over, so that an outage that spans two intervals is measured in full.
+        """
         new = _Interval(now)
         new.last_at = self.last_at
         return new

@@ -136,7 +136,10 @@ class Series:
 
     @property
     def _answered(self) -> Sequence[Measurement]:
-        """Return the rounds that completed operations, or all if none did. The others have no CPU cost per op."""
+        """Return the rounds in which at least one operation completed, since only those have a CPU cost per operation.
+
+        If no operation completed in any round, return all rounds.
+        """
         return [each for each in self.rounds if each.operations] or self.rounds
 
     @cached_property

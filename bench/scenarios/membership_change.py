@@ -84,7 +84,10 @@ async def measure_pauses(plan: LoadPlan, changes: int, folder: Path) -> tuple[li
 
 
 async def _exchange(client: replog.Client, began_s: float) -> Change:
-    """Promote the learner and demote one voter in one timed membership change. The demoted position rotates."""
+    """Promote the learner and demote one voter in a single membership change, and time that change.
+
+    Successive calls rotate through the list of voters to choose the one to demote.
+    """
     members = await client.members()
     leader = (await client.status()).leader
     leaves, comes = members.voters[members.version % len(members.voters)], members.learners[0]

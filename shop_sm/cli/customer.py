@@ -63,7 +63,7 @@ def add_customer(
 
 
 async def sign_up(shop: ShopClient, command: SignUp, password: str) -> SingleResult:
-    """Register a login. If one exists with a different password or role, keep it and return ``CustomerDiffers``."""
+    """Register a customer with a login. An existing login with another password or role yields ``CustomerDiffers``."""
     result = await shop.run(command)
     login = await shop.ask(LoginQuery(command.customer))
     if (

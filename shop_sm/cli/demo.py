@@ -122,7 +122,10 @@ class Outcome:
         return max(self.gaps_ms, default=None)
 
     def fields(self) -> dict[str, object]:
-        """Return the demo's JSON report. Each sales total is the minimum over all replicas, so a lost order shows."""
+        """Return the demo's JSON report.
+
+        Each sales total is the minimum over all replicas, so that an order lost by any one replica lowers the total.
+        """
         totals = [one.totals for one in self.summaries]
         return {
             "ok": self.is_right,

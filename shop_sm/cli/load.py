@@ -57,7 +57,10 @@ def load(
 
 
 def read_import(file: Path | None, name: str = "") -> Import:
-    """Read a CDNOW file as an import with the ID prefix ``name``. Raises ``ConfigError`` if either is invalid."""
+    """Read a CDNOW order file and prepare its import, with ``name`` as the prefix of the order IDs.
+
+    Raises ``ConfigError`` if the file or the prefix is invalid.
+    """
     try:
         if file is None:
             with sample_file() as sample:

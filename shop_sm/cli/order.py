@@ -48,10 +48,10 @@ from .output import (
 async def refund(
     shop: ShopClient, order: str, sent: str | None, references: Sequence[str], *, is_by_hand: bool
 ) -> SingleResult | NotFound:
-    """Record all refunds due for ``references``, or for a fully cancelled order. A partial amount records nothing.
+    """Record that the merchant refunded a fully cancelled order, or the parts of an order that ``references`` names.
 
-    ``sent`` is the refunded amount. It may be None if the order has no partial cancellations or returns, because only
-    the total can be owed then.
+    ``sent`` is the refunded amount. If it differs from the amount owed, nothing is recorded. It may be None if the
+    order has no partial cancellations or returns, because only the total can be owed then.
 
     Raises:
         ConfigError: The amount or the references are missing or wrong; see ``check_refund``.
@@ -85,9 +85,10 @@ async def refund(
 
 
 def refunds_of(order: OrderAnswer, references: Sequence[str]) -> list[LinesRefunded]:
-    """List the refunds for ``references``, or all of the order's refunds if none are given.
+    """List an order's completed and outstanding refunds, or only those of the parts that ``references`` names.
 
-    The refund of the whole order has an empty reference. ``at_ms`` is 0 for a refund that is still outstanding.
+    A part is a partial cancellation or a return. The refund of the whole order has an empty reference. ``at_ms`` is 0
+    for a refund that is still outstanding.
     """
     refunds = [
         LinesRefunded(order.order, part.reference, part.value_minor, part.refunded_ms)

@@ -50,7 +50,10 @@ def put_product(state: State, command: PutProduct, context: CommandContext) -> S
 
 
 def change_product(state: State, command: ChangeProduct, context: CommandContext) -> SingleResult:
-    """Update a product if its revision matches. Identical content also succeeds, so a retry is not a conflict."""
+    """Update a product only if it is at the revision that the command expects (compare-and-set).
+
+    The command also succeeds if the product already has the requested content, so that a retry is not a conflict.
+    """
     product = find_product(state, command.product.sku)
     revision = 0 if product is None else product.revision
     if revision == command.revision or (product is not None and is_same_product(product, command.product)):

@@ -110,7 +110,7 @@ def new_order(command: PlaceOrder, basket: Basket, context: CommandContext) -> O
 
 
 def enter_order(state: State, name: str, order: Order, basket: Basket, context: CommandContext) -> SingleResult:
-    """Number a new order within its day, then write the order, its stock reservations and its index entries."""
+    """Give a new order its day's next sequence number, then store it with its stock reservations and index entries."""
     day_key = keys.day_key(order.booked_day or min(context.now_ms // DAY_MS, DAY_MAX), basket.currency)
     day = records.decode_day(state.get(day_key) or NO_DAY)
     number = day.placed_count
@@ -283,9 +283,10 @@ def money_of_day(state: State, order: Order) -> int:
 def advance_order(
     state: State, order_id: str, action: Action, context: CommandContext, units: int = -1
 ) -> SingleResult:
-    """Apply a status transition other than payment, or return a refusal if the current status does not allow it.
+    """Apply a status transition other than payment, or return a refusal if the order's status does not allow it.
 
-    Every partial cancellation lowers the order's unit count, so comparing ``units`` detects a concurrent change.
+    ``units`` is the number of items that the caller expects the order to have. Every partial cancellation lowers that
+    number, so a mismatch reveals a concurrent change.
     """
     order = find_order(state, order_id)
     if order is None:
@@ -314,7 +315,7 @@ def move(state: State, order_id: str, order: Order, status: Status, context: Com
 
 
 def move_goods(state: State, goods: Iterable[tuple[str, int]], before: Holding, after: Holding) -> None:
-    """Move ``goods``, given as (SKU, units) pairs, from one stock counter to another."""
+    """Move ``goods``, given as (SKU, units) pairs, between a product's stock counters, such as reserved to sold."""
     if before is after:
         return
     for sku, quantity in goods:

@@ -184,9 +184,10 @@ def status_orders_page(view: StateView, query: StatusOrdersQuery) -> Answer:
 
 
 def time_of(order: OrderAnswer) -> tuple[int, int]:
-    """Return the key for sorting orders by time within a page.
+    """Return the key that sorts one page of orders by accounting day and then by the time they were placed.
 
-    The indexes sort a day's orders by currency first, so a day that spans two pages is sorted only within each page.
+    The stored indexes sort a day's orders by currency first. If a day's orders span two pages, they are therefore in
+    time order only within each page.
     """
     return order.booked_day, order.placed_ms
 

@@ -109,7 +109,10 @@ def event(number: int) -> bytes:
 
 
 def orders_at(status: int) -> bytes:
-    """Return the key prefix of the index of orders with a status. ``PLACED`` orders have a separate deadline index."""
+    """Return the key prefix of the index that lists the orders with a given status.
+
+    Unpaid (``PLACED``) orders are listed in a separate index, which is sorted by payment deadline.
+    """
     return STATUS_ORDER + bytes((status,))
 
 

@@ -30,7 +30,10 @@ class Product(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 class Adjustment(msgspec.Struct, array_like=True, gc=False, tag=1):
-    """An entry in the stock ledger. ``on_hand`` is the resulting stock, which a repeated command returns."""
+    """The stored record of one stock adjustment (goods received or lost).
+
+    ``on_hand`` is the available stock right after the adjustment. It is stored so that a retry gets the same result.
+    """
 
     delta: int
     on_hand: int
@@ -127,9 +130,10 @@ class LargeOrder(ChargedOrder, array_like=True, gc=False, tag=3):
 
 
 class NamedOrder(LargeOrder, array_like=True, gc=False, tag=4):
-    """The version of the order record that adds the product ``names`` at order time, so that renames do not affect it.
+    """The version of the order record that also stores the product ``names`` as they were when the order was placed.
 
-    The inherited free shipping threshold, ``free_from_minor``, is 0 unless the order got free shipping.
+    Renaming a product therefore does not change the order. The inherited free shipping threshold, ``free_from_minor``,
+    is 0 unless the order got free shipping.
     """
 
     names: list[str] = []

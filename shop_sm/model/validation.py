@@ -27,7 +27,10 @@ def is_identifier(text: str) -> bool:
 
 
 def may_be_stored(text: str) -> bool:
-    """Return whether a stored record could have this ID. Older records can have IDs that ``is_identifier`` rejects."""
+    """Return whether a stored record could have ``text`` as its ID.
+
+    This check is more lenient than ``is_identifier``, because older records have IDs that today's rules reject.
+    """
     return 0 < len(text) <= IDENTIFIER_CHARS_MAX and text.isascii() and text.isprintable()
 
 

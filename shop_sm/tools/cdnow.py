@@ -161,7 +161,10 @@ class Import:
         return AdjustStock(booked.sku, pieces - there, f"{self.name}-{there}") if there < pieces else None
 
     def customers(self) -> Iterator[RegisterCustomer]:
-        """Yield a registration for each customer, in order of first purchase. IDs match across sample and master."""
+        """Yield a command that registers each customer in the file, in order of first purchase.
+
+        A customer gets the same ID from CDNOW's sample file as from its complete (master) file.
+        """
         for customer in dict.fromkeys(purchase.customer for purchase in self.purchases):
             yield RegisterCustomer(customer_id(customer), f"CDNOW customer {customer}")
 

@@ -122,9 +122,11 @@ class Loader:
     async def first_to_send(self) -> int:
         """Return the index of the order at which an interrupted import resumes.
 
-        Binary search finds a missing order whose predecessor exists. At most ``WINDOW`` orders were in flight, so any
-        other missing order is fewer than ``WINDOW`` lines before that predecessor. Raises ``ConfigError`` if the orders
-        to be skipped came from a different file with the same name.
+        A binary search finds an order that is missing from the shop although the previous one is there. The interrupted
+        run had at most ``WINDOW`` orders in flight, so an earlier missing order is fewer than ``WINDOW`` lines before
+        that previous one.
+
+        Raises ``ConfigError`` if the orders to be skipped came from a different file with the same name.
         """
         purchases = self._import.purchases
         low, high = 0, len(purchases)

@@ -52,7 +52,10 @@ class ReplicaAudit:
 
     @property
     def compared(self) -> tuple[object, ...]:
-        """The values to compare across replicas. Every release reports them, so this works in a rolling upgrade."""
+        """The record count and totals, which must be equal on replicas that have applied the same slot.
+
+        Every release reports these values, so the comparison also works during a rolling upgrade.
+        """
         totals = self.totals
         return self.record_count, totals.product_count, totals.customer_count, totals.currencies
 

@@ -151,8 +151,8 @@ def web_app(service: Service, feed: Feed, *, is_https: bool) -> Starlette:
 def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
     """Build fast-path ASGI endpoints that bypass Starlette's router but behave like the same routes in ``web_app``.
 
-    Operations that need no login are excluded. They need the proxy middleware, because login attempts are rate limited
-    by client address.
+    Public operations, such as logging in, get no fast path. Login attempts are rate limited by client address, so these
+    operations must pass through the proxy middleware.
     """
     return {
         (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), internal_error)

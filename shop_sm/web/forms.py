@@ -37,9 +37,10 @@ def parse_hidden(text: str) -> int:
 
 
 def parse_seen(form: Mapping[str, str], name: str) -> int:
-    """Parse a hidden field holding the value that the user saw, which is used to detect a concurrent change.
+    """Parse a hidden form field that holds a value as it was when the page was rendered.
 
-    Return -1, which skips that check, if the form was rendered by the previous release and lacks the field.
+    The shop compares that value with the current one to detect a concurrent change. Return -1, which skips the
+    comparison, if the form was rendered by the previous release and lacks the field.
     """
     return parse_hidden(form[name]) if name in form else -1
 

@@ -67,7 +67,8 @@ def _lines(result: Result) -> list[Line]:
 def _points(rows: Sequence[dict[str, Any]], line: Line) -> list[dict[str, Any]]:
     """Return the result rows to plot on one curve, sorted by concurrency.
 
-    A run with one caller can use only one connection, so its row appears on every curve of that replog variant.
+    replog has a separate curve for each plotted number of client connections. A run with one caller can use only one
+    connection, so its row appears on all of these curves.
     """
     system, connections, _title = line
     mine = [row for row in rows if row["system"] == system and row["ops_per_s"]]
@@ -118,10 +119,10 @@ def _draw_line(axes: Axes, points: Sequence[dict[str, Any]], key: str, line: Lin
 
 
 def _label_points(axes: Axes, result: Result, lines: Sequence[Line], key: str, theme: Theme) -> None:
-    """Label each point with its number of puts in flight. A point shared by two lines is labelled once.
+    """Label each point with its number of puts in flight. A point shared by two curves is labelled once.
 
-    In a crowded chart, only the first line is fully labelled and the others only at their ends, as all use the same
-    values.
+    In a crowded chart, only the first curve has a label on every point. The other curves are labelled only at their
+    ends, since all curves use the same numbers of puts in flight.
     """
     labels: dict[tuple[float, float], Label] = {}
     drawn = []
@@ -181,7 +182,11 @@ def _nines(percent: float) -> float:
 
 
 def _usual_clients(result: Result) -> int:
-    """Choose the concurrency to chart: 256 if measured, else the closest to 256 among those with the most results."""
+    """Choose the number of concurrent callers whose results are charted.
+
+    This is 256 if that was measured. Otherwise it is the number with the most result rows, and a tie goes to the number
+    closest to 256.
+    """
     counts = Counter(int(row["clients"]) for row in result["summaries"])
     most = max(counts.values())
     return min((each for each in counts if counts[each] == most or each == 256), key=lambda each: abs(each - 256))

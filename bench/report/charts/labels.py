@@ -90,7 +90,11 @@ def _cost(
     spot: Place, half: Place, own: Place, taken: Sequence[tuple[Place, Place]], marks: Sequence[Place],
     strokes: Sequence[Place],
 ) -> float:  # fmt: skip
-    """Score a label position; lower is better. Penalise covering a label most, then a point, a line, and distance."""
+    """Return the penalty for placing a chart label at a position; lower is better.
+
+    From largest to smallest, the penalties are for covering another label, covering a data point, covering a line, and
+    distance from the labelled point.
+    """
     labels = sum(_is_over(spot, place, (half[0] + other[0], half[1] + other[1])) for place, other in taken)
     points = sum(_is_over(spot, place, (half[0] + _MARK, half[1] + _MARK)) for place in marks)
     crossed = sum(_is_over(spot, place, half) for place in strokes)

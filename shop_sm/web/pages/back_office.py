@@ -190,7 +190,7 @@ async def show_product(view: View, status: int = 200, trouble: str = "") -> Resp
 
 
 async def newest_first(view: View, sku: str) -> list[answers.AdjustmentAnswer]:
-    """Return a product's whole stock ledger, newest first. The shop stores it by reference, so it is sorted here."""
+    """Return all stock adjustments of a product, newest first. The shop lists them by ID, so they are sorted here."""
     found: list[answers.AdjustmentAnswer] = []
     after = ""
     while True:
@@ -220,7 +220,10 @@ async def put_product(view: View) -> Response:
 
 
 async def show_typed_product(view: View, problem: Problem) -> Response:
-    """Render the product form again with an error. Keep the input, or show the current values after a conflict."""
+    """Render the product form again with an error message.
+
+    The form keeps what the merchant typed. After a conflicting edit, it shows the product's current values instead.
+    """
     if "sku" not in view.request.path_params:
         return await list_products(view, problem.status, problem.detail)
     if problem.code == "ProductChanged":

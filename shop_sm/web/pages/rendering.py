@@ -79,7 +79,7 @@ def moment(at_ms: int) -> str:
 
 
 def called(product: answers.ProductAnswer) -> str:
-    """Return a product's name, or its SKU if the name is invisible, so that a link to it can be clicked."""
+    """Return a product's name for use as link text, or its SKU if the name has no visible characters."""
     return product.name if normalize_name(product.name) else product.sku
 
 
@@ -127,7 +127,7 @@ class View:
 
     @property
     def customer(self) -> str:
-        """The logged-in customer's ID. Raises ``SignInFirst`` for a guest."""
+        """The logged-in customer's ID. Raises ``SignInFirst`` if the visitor is not logged in."""
         if self.token is None:
             raise SignInFirst
         return self.token.visitor.customer
@@ -174,7 +174,7 @@ class View:
     # --- the cart: a customer's is in the log, a guest's in a cookie ---
 
     def guest_cart(self) -> list[Wanted]:
-        """Parse the guest's cart from its cookie. The cookie is untrusted, so invalid lines are dropped."""
+        """Parse an anonymous visitor's cart from its cookie. The cookie is untrusted, so invalid lines are dropped."""
         raw = self.cookies.get(GUEST_CART, self.request.cookies.get(GUEST_CART, ""))
         found = {}
         for line in raw.split("/")[:LINES_MAX]:
@@ -184,7 +184,7 @@ class View:
         return [Wanted(sku, quantity) for sku, quantity in found.items() if quantity]
 
     def keep_guest_cart(self, lines: list[Wanted]) -> None:
-        """Store the guest's cart in a cookie. Raises ``Problem`` for an invalid SKU or if the cart is too large."""
+        """Store an anonymous visitor's cart in a cookie. Raises ``Problem`` for an invalid SKU or an oversized cart."""
         for line in lines:
             if not is_identifier(line.sku):
                 raise refused(UnknownSku(short(line.sku)))
@@ -232,7 +232,7 @@ class View:
 
 
 class SignInFirst(Exception):
-    """Raised to redirect a guest to the login page."""
+    """Raised to redirect a visitor who is not logged in to the login page."""
 
 
 Act = Callable[[View], Awaitable[Response]]

@@ -70,9 +70,9 @@ async def catalogue(view: View) -> Response:
 async def whole_families(view: View, products: Variants, begin: str, end: str) -> list[Variants]:
     """Group a catalogue page's products into families of variants, such as ``mug~blue`` and ``mug~red``.
 
-    A family that spans two pages appears in full on the page that has its first variant. ``begin`` and ``end`` are the
-    SKUs after which this page and the next one start. A family can cross such a boundary only if that SKU starts with
-    the family's name, because ``~`` sorts after every other SKU character.
+    A family that spans two pages appears in full on the page that has its first variant. This page starts after the SKU
+    ``begin``, and the next page after the SKU ``end``. A family can span two pages only if ``begin`` or ``end`` starts
+    with the family's name (``mug``), because ``~`` sorts after every other SKU character.
     """
     families: dict[str, Variants] = {}
     for product in products:
@@ -129,9 +129,10 @@ async def show_cart(view: View) -> Response:
 
 
 async def merge_guest_cart(view: View, customer: str) -> list[Wanted]:
-    """Merge the guest cart into a customer's cart. Lines that do not fit stay in the cookie and are returned.
+    """Merge the cart that a visitor filled before logging in, which is kept in a cookie, into the customer's cart.
 
-    For a product in both carts the larger quantity wins, because a sum would grow with each login on another device.
+    Return the lines that do not fit; they stay in the cookie. For a product in both carts the larger quantity wins,
+    because a sum would grow with each login on another device.
     """
     chosen = view.guest_cart()
     if not chosen:

@@ -55,7 +55,7 @@ class User(msgspec.Struct, frozen=True):
 
 
 class Token(msgspec.Struct, frozen=True):
-    """A verified session token. It is cached and not verified again before ``check_at_s``."""
+    """A cached session token that has been verified. It is trusted without another check until ``check_at_s``."""
 
     visitor: User
     check_at_s: float
@@ -166,9 +166,10 @@ class Authenticator:
         return user_of(login)
 
     async def _attempt_login(self, name: str, network: str, known: str, password: str) -> bool:
-        """Return whether the password matches the hash ``known``. Raises ``Problem`` 429 if a rate limit is reached.
+        """Return whether the password matches the hash ``known``. Raises ``Problem`` 429 after too many failed logins.
 
-        The limits are checked inside the hashing limiter, so that concurrent attempts cannot bypass them.
+        The rate limits are checked while holding the limiter that bounds concurrent password hashing, so that
+        concurrent attempts cannot bypass them.
         """
         async with self._hash_limiter():
             self._attempts.check(name, network)
@@ -235,7 +236,10 @@ class Authenticator:
 
 
 def check_lengths(name: str, password: str) -> None:
-    """Raise ``Problem`` for an overlong name or password. Call it first: normalising 60,000 accents takes seconds."""
+    """Raise ``Problem`` if a name or password is too long.
+
+    Call this before Unicode normalisation, which takes seconds for hostile input such as 60,000 combining accents.
+    """
     for field, text, chars_max in (("name", name, NAME_BYTES_MAX), ("password", password, PASSWORD_CHARS_MAX)):
         if len(text) > chars_max:
             raise Problem(422, "InvalidField", f"Too long. A {field} has at most {chars_max} characters.")

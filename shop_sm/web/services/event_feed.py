@@ -96,10 +96,11 @@ class Feed:
             self._retrying = {}
 
     async def _begin(self) -> None:
-        """Enable the change feed and resume after the last event whose payment work any web process has marked as done.
+        """Enable the shop's change feed and choose the event at which this process starts to capture and refund
+        payments.
 
-        If the next event is the oldest retained one, unprocessed events may have been deleted, so restart from position
-        0.
+        The process resumes after the last event that any web process has marked as handled. If the next event is the
+        oldest one that the feed still retains, unhandled events may have been deleted, so the position is reset to 0.
         """
         await self._shop.run(OpenFeed(), within_s=WITHIN_S)
         page = await self._shop.ask(EventsQuery(0, 1, MONEY), within_s=WITHIN_S)
@@ -188,11 +189,10 @@ class Feed:
                     yield None
 
     async def _settle(self, name: str) -> None:
-        """Capture an order's payment, issue any refunds due, and release unused authorisations. Each step is
-        idempotent.
+        """Finish an order's card payment: capture it, issue any refunds due, and release unused card authorisations.
 
-        If the order was not paid through the provider, the merchant refunds it and records that with ``RefundOrder``.
-        Authorisations from earlier card attempts are still released.
+        Each step is idempotent. If the order was not paid through the payment provider, the merchant refunds it and
+        records that with ``RefundOrder``. Authorisations from earlier card attempts are still released.
         """
         order = await self._shop.ask(OrderQuery(name), within_s=WITHIN_S)
         if not isinstance(order, OrderAnswer) or order.status is Status.PLACED:

@@ -158,7 +158,10 @@ def reference_of(order: str, attempt: str, amount_minor: int) -> str:
 
 
 def next_attempt(order: OrderAnswer) -> str:
-    """Return an attempt ID for another card: a new one, or a used one if the order has reached its attempt limit."""
+    """Return the idempotency ID for the customer's next attempt to pay an order by card.
+
+    The ID is new unless the order has reached its limit of recorded attempts, in which case an earlier ID is reused.
+    """
     if len(order.tried) < PAYMENTS_TRIED_MAX:
         return secrets.token_hex(4)
     end = f"-{order.total_minor:x}"
@@ -169,9 +172,9 @@ def next_attempt(order: OrderAnswer) -> str:
 def unused_references(order: OrderAnswer) -> set[str]:
     """Return the payment references of a paid or closed order whose card holds went unused and must be released.
 
-    The order stores the reference of every attempt but the first. A reference includes the amount, and a part may have
-    been cancelled between two clicks, so the first attempt has one candidate for each total that the order had before
-    payment.
+    The order stores the reference of every card attempt except the first, so the first attempt's reference is
+    reconstructed. A reference includes the amount, which a partial cancellation may have lowered between attempts. The
+    result therefore has one possible first reference for each total that the order had before payment.
     """
     amounts_minor = [order.paid_minor]
     for part in reversed(order.cancellations):
@@ -186,7 +189,10 @@ def digest_of(order: str) -> str:
 
 
 def is_of_provider(order: OrderAnswer) -> bool:
-    """Return whether the order was paid through the payment provider. Older references have no amount suffix."""
+    """Return whether the order was paid by card through the payment provider, judging by its payment reference.
+
+    Both ``ORDER~ATTEMPT-AMOUNT`` and the older form without the amount are recognised.
+    """
     return order.payment.rpartition("~")[0] in (order.order, digest_of(order.order))
 
 

@@ -66,7 +66,7 @@ class ReadRunner:
         self.misuse = ""
 
     def read(self, ask: Callable[[Reader], _T]) -> _T:
-        """Call ``ask`` with a new view and then close the view, so that no read can affect a later one."""
+        """Call ``ask`` with a new read-only view of the state, then close the view so that reads stay independent."""
         view = Reader(self._store)
         try:
             return ask(view)
@@ -374,7 +374,10 @@ class Applier:
 
     @property
     def unflushed_keys(self) -> int:
-        """The number of changed keys since the last flush began. Bulk writes add one key per ``BYTES_A_KEY`` bytes."""
+        """The number of state keys changed since the last flush began.
+
+        To account for bulk writes, every ``BYTES_A_KEY`` unflushed bytes count as one more key.
+        """
         return self._store.unflushed_keys + self._loop.unflushed_bytes // BYTES_A_KEY
 
     def begin_flush(self) -> bool:

@@ -164,7 +164,7 @@ class CommandLoop:
         return bool(self._context) or get_limit() != self._limit or self._is_state_leaked
 
     def has_room(self, session: Session, run: SlotRun) -> bool:
-        """Return whether both the slot and the session have capacity for another command."""
+        """Return whether another command may run: neither the slot nor the client's session has reached its limit."""
         return run.room > 0 and session.room(self._sessions.options.replies_kept_max) > 0
 
     def run(self, session: Session, payloads: list[bytes], run: SlotRun, time_ms: int) -> int:

@@ -107,7 +107,7 @@ class FirstReleaseReplay:
         return msgspec.msgpack.encode(msgspec.structs.replace(SessionSettings.of(self._options), key=SWITCH_KEY))
 
     def on_switch_entry(self) -> None:
-        """Leave the first release's rules at the end of this slot, because the log entry that says so is being applied.
+        """Handle the log entry that ends the replay of entries from replog's first release, as of the end of this slot.
 
         Several leaders may propose that entry; only the first one counts.
         """

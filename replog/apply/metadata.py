@@ -81,7 +81,10 @@ class Safe(msgspec.Struct, array_like=True, frozen=True):
     archived_through: Slot = BEFORE_LOG
 
     def archived_at(self, applied_through: Slot) -> Slot:
-        """Return the last archived slot, or ``BEFORE_LOG`` if it is beyond ``applied_through`` and so is unreliable."""
+        """Return the last slot that was reported as archived, or ``BEFORE_LOG`` if that report is unreliable.
+
+        A report is unreliable if it names a slot beyond the applied position ``applied_through``.
+        """
         return self.archived_through if self.archived_through <= applied_through else BEFORE_LOG
 
     def joined(self, other: Safe, applied_through: Slot) -> Safe:

@@ -53,7 +53,10 @@ class SessionHandler:
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
 
     def write_settings(self) -> None:
-        """Store the session settings with the next flush, unless they are an older release's and not in the log yet."""
+        """Store the session settings with the next flush of the state.
+
+        Nothing is stored while the settings come from an older release's configuration and are not in the log yet.
+        """
         if self._are_settings_logged:
             write_settings(self._store, self.settings)
 
@@ -71,7 +74,10 @@ class SessionHandler:
                 self._are_settings_logged = True
 
     def _open(self, key: bytes, run: SlotRun, time_ms: int) -> None:
-        """Open a session, or refuse if the slot is full: a session's id is its slot and its position in the slot."""
+        """Open a client session, unless the current slot has reached its limit.
+
+        A session's id is its slot and its position in that slot, so opening one uses up a position.
+        """
         if not run.room:
             run.tell(key, SubmissionRefused(0, 0, "overloaded", "the slot has no room for another session; ask again"))
             return

@@ -189,7 +189,7 @@ class Sessions:
         return len(self._open)
 
     def get(self, number: int) -> Session | None:
-        """Look up a session by id without checking its key. This replays first-release entries, which had no keys."""
+        """Look up a session by id alone, to replay log entries of replog's first release, which had no session keys."""
         return self._open.get(number)
 
     def find(self, number: int, key: bytes) -> Session | None:
@@ -244,7 +244,10 @@ class Sessions:
         session.counted_bytes = session.kept_bytes
 
     def _evict_largest(self) -> None:
-        """Evict the sessions with the most cached bytes, oldest first on ties, until an eighth of the limit is free."""
+        """Free an eighth of the reply cache's byte limit by closing the sessions with the largest cached replies.
+
+        Among sessions of equal size, the least recently used one goes first.
+        """
         goal = ALL_REPLIES_KEPT_BYTES_MAX - ALL_REPLIES_KEPT_BYTES_MAX // 8
         heaviest = sorted(self._open.values(), key=lambda each: (-each.kept_bytes, each.last_slot, each.last_rank))
         for session in heaviest:

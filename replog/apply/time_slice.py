@@ -32,7 +32,7 @@ class Pace:
         """The units of work left in this step. It can be negative, because a submission's first command always runs."""
 
     def begin_slot(self) -> None:
-        """Reset the work allowed before the next clock check to a full step, because a new slot starts."""
+        """Refill the allowance of work that may be applied before the next clock check, because a new slot starts."""
         self.left = self._step
 
     def should_yield(self) -> bool:

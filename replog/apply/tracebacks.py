@@ -99,7 +99,7 @@ def _frame_lines(frames: tuple[_Frame, ...]) -> list[str]:
 
 
 class _RateLimit:
-    """Rate limits traceback logging: each distinct one once per time window, ``TRACEBACKS_PER_WINDOW_MAX`` in all."""
+    """Limits logging per time window: each distinct traceback once, and ``TRACEBACKS_PER_WINDOW_MAX`` in total."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock

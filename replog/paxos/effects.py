@@ -48,9 +48,9 @@ class ReadSlots(msgspec.Struct, frozen=True, gc=False):
 
 
 class SendChunk(msgspec.Struct, frozen=True, gc=False):
-    """A request to read ``snapshot`` at byte ``position`` and send it to ``target`` as a ``SnapshotChunk``.
+    """A request that the driver read ``snapshot`` at byte ``position`` and send that chunk to the peer ``target``.
 
-    ``is_witness`` is copied from the peer's ``FetchSnapshot``.
+    ``is_witness`` says that the peer is a log-only member, according to its ``FetchSnapshot`` request.
     """
 
     target: NodeId

@@ -113,8 +113,8 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
     def follows(self, other: Membership) -> bool:
         """Return whether this membership is the next version after ``other``, and so takes effect when it is chosen.
 
-        This is a compare-and-set. An entry with the same version changes nothing: it is a new leader's first entry (its
-        barrier), or a change that lost a race.
+        This is a compare-and-set. A log entry that repeats the current version changes nothing. Such an entry is either
+        a new leader's first one (like Raft's no-op), or a change that lost a race.
         """
         return self.version == other.version + 1
 

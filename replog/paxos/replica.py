@@ -325,7 +325,7 @@ class Replica:
         self._election.on_node_lost(peer.node, self._now_s)
 
     def on_written(self, ticket: int) -> None:
-        """Record that the log write ``ticket`` and all earlier ones are durable, and send what waited for them."""
+        """Record that log writes up to number ``ticket`` are durable, and send the messages that waited for them."""
         if self._is_checked:
             self._check_between_inputs()
         for written in self._pending_writes.settle(ticket, self._now_s):
@@ -539,7 +539,10 @@ class Replica:
 
     @property
     def spared_through(self) -> Slot:
-        """The last slot that no other member needs from this log. It may be compacted once the state is durable."""
+        """The last slot that no other member needs from this log, and so the limit for log compaction.
+
+        The slots may be compacted only once the state is durable.
+        """
         return spared_through(self._local_state, self._peers)
 
     def floor_for(self, witness: NodeId, installed_through: Slot) -> Slot:
@@ -647,7 +650,7 @@ class Replica:
 
     @property
     def contradiction(self) -> Contradiction | None:
-        """The voters whose state digest differs from this node's, unless a majority is known to agree with it."""
+        """The voters whose state digest differs from this node's; None if none does or a majority shares ours."""
         return self._divergence.contradiction
 
     @property

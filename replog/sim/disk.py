@@ -176,7 +176,7 @@ class SimDisk(SimLogStore):
     # --- the steps of a write ---
 
     def cut_after(self, steps: float) -> None:
-        """Lose power after ``steps`` more write steps. The step after those is lost or torn."""
+        """Schedule a power loss: ``steps`` more disk writes succeed, and the next one is lost or torn."""
         self._steps_left = steps
 
     def step(self) -> None:
@@ -284,7 +284,7 @@ class _Log(SimLogStore):
         return self.compacted_through
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        """Move the log's compaction point to ``through``, as after a snapshot install, in one step that can fail."""
+        """Compact the log up to slot ``through``, as after a snapshot install, in one disk write that can fail."""
         self._step()
         super().install_floor(through, membership)
         self._disk.on_dropped(self.compacted_through, self.membership)

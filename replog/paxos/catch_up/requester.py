@@ -113,7 +113,7 @@ class CatchUp:
             self._request = None
 
     def on_learn(self, peer: Peer, message: Learn) -> None:
-        """Complete the pending request. An empty reply means that the peer cannot read the slot either."""
+        """Complete the pending catch-up request. An empty reply means that the peer cannot read the slot either."""
         self.on_position(peer, message.chosen_through)
         question = self._request
         if question is None or question.peer is not peer:
@@ -130,7 +130,7 @@ class CatchUp:
             self.forget_lacking()
 
     def forget_lacking(self) -> None:
-        """Drop the notes of which peers cannot send a slot, for the slots that this node no longer needs."""
+        """Stop tracking which peers cannot send a slot, for the slots that this node no longer needs to fetch."""
         self._peers.keep_lacking(self._local_state.received_through, self._local_state.damaged)
 
     def on_link_closed(self, peer: Peer, now_s: float) -> None:
@@ -199,7 +199,7 @@ class CatchUp:
 
     @property
     def _has_room(self) -> bool:
-        """Whether to request more slots: not while too many received ones await their fsync. This bounds memory."""
+        """Whether catch-up may request more slots. To bound memory, it pauses while too many await their fsync."""
         return self._local_state.received_through - self._local_state.chosen_through < self._options.piece_slots_max
 
     def _ask_repair(self, now_s: float) -> bool:
@@ -312,9 +312,9 @@ class CatchUp:
         )
 
     def _is_snapshot_useful(self, applied_through: Slot) -> bool:
-        """Return whether a snapshot taken at slot ``applied_through`` is worth fetching.
+        """Return whether a peer's snapshot, taken at slot ``applied_through``, is worth fetching.
 
-        It is if it lies beyond this node's commit position, or covers a corrupt slot that this node has yet to apply.
+        The snapshot must lie beyond this node's commit position, or cover a corrupt slot that is not applied here yet.
         """
         local_state = self._local_state
         stuck_at = min((slot for slot in local_state.damaged if slot > local_state.applied_through), default=None)

@@ -38,7 +38,10 @@ class Transfer:
     """Duplicate replies that may still arrive for a retried request. Each may belong to a different snapshot."""
 
     def go_on(self, peer: Peer) -> Transfer:
-        """Resume an abandoned snapshot transfer if the peer is the same. With another peer, keep only the timeout."""
+        """Return the transfer with which to retry an abandoned snapshot download from ``peer``.
+
+        With the same peer, the download resumes. With another peer, it starts over and keeps only the timeout.
+        """
         if peer is not self.peer:
             return Transfer(peer, self.wait_min_s, self.wait_s)
         self.failures = 0
@@ -60,7 +63,7 @@ class Transfer:
         self._wait_for(2 * self.wait_s)
 
     def on_link_closed(self) -> None:
-        """Count a failure and reset the timeout, because a disconnection says nothing about the transfer's speed."""
+        """Count a closed connection as a failure. Reset the chunk timeout, as the cause was not a slow transfer."""
         self.failures += 1
         self.wait_s = self.wait_min_s
         self._late_count = 0

@@ -205,7 +205,7 @@ class Election:
     # --- suspicion ---
 
     def on_node_lost(self, node: NodeId, now_s: float) -> None:
-        """If ``node`` was the leader, start a round immediately. Call when a node disconnects or loses its vote."""
+        """Start a heartbeat round at once if ``node``, which has disconnected or lost its vote, was the leader."""
         if node != self.leader:
             return
         self.is_happy = False
@@ -264,9 +264,9 @@ class Election:
     def should_raise_ballot(self) -> bool:
         """Return whether this leader must start a higher ballot to win back a voter.
 
-        That is needed when the voter has promised a higher ballot that has no leader. The voter itself reports whether
-        it hears a leader at that ballot, since this node may not reach that leader. Otherwise two leaders that cannot
-        reach each other would depose each other forever.
+        That is needed when the voter has promised a higher ballot that has no leader. The voter's own report decides
+        whether that ballot has a leader, because this node may be unable to reach one that exists. Otherwise two
+        leaders that cannot reach each other would depose each other forever.
         """
         return self._stray_rounds >= 2
 

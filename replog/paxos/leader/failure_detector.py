@@ -83,7 +83,7 @@ class FailureDetector:
             self.on_arriving(peer.node)
 
     def expect_disks(self, slowness: int) -> None:
-        """Wait ``slowness`` times as long for promises, assuming that peers' disks are as slow as this node's."""
+        """Wait ``slowness`` times as long for phase 1 promises, as peers' disks may be as slow as this node's."""
         self.promise_backoff = max(self.promise_backoff, min(slowness, PROMISE_BACKOFF_MAX))
 
     def count_silence(self, quarters: int) -> None:

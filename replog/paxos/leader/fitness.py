@@ -83,7 +83,7 @@ class Fitness:
 
     @property
     def waits_for_disk_alone(self) -> bool:
-        """Whether a stalled disk is the only problem. Only a node with a faster disk is then a better leader."""
+        """Whether only a stalled disk makes this node unfit to lead. If so, a successor must have a faster disk."""
         return self.is_disk_stalled and not (self.is_full or self.is_applying_stalled)
 
     @property

@@ -193,7 +193,7 @@ class Leadership:
             self._take_over(now_s)
 
     def on_leader_heard(self, peer: Peer, ballot: Ballot) -> None:
-        """Record a message from the leader of ``ballot``. A candidate with a lower ballot cannot win and gives up."""
+        """Record a message from the leader of ``ballot``, and abandon any candidacy of this node at a lower ballot."""
         if self._proposer.is_candidate and ballot > self._proposer.ballot:
             self.step_down(f"{node_name(peer.node)} leads at {ballot}")  # the candidate may never receive a Nack
         if ballot >= self._acceptor.promise and not self._proposer.is_leading:

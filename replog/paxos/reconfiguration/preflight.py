@@ -84,7 +84,10 @@ class Preflight:
         return None
 
     def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse to turn a full replica into a witness (a log-only member), or to leave full voters no majority."""
+        """Refuse a change that misuses witnesses, the members that store the log but no state.
+
+        A full replica must not become a witness, and more than half of the voters must be full replicas.
+        """
         current = self._local_state.membership
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
@@ -97,11 +100,13 @@ class Preflight:
         return None
 
     def _check_member_info(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse a duplicate address, a change of a member's data directory id (M7), or a first such id for a voter.
+        """Refuse a change whose member addresses or data directory ids are unsafe.
 
-        A wrong directory id (incarnation) disables a voter permanently, and several would destroy the quorum needed to
-        fix them. The address of an unreachable member may be reused, because its replacement may run on the same
-        machine.
+        Two members must not share an address. The address of an unreachable member may be reused, though, because its
+        replacement may run on the same machine.
+
+        A member's data directory id must not change (M7), and must not be set for the first time on a voter. A wrong id
+        disables a voter permanently, and several would destroy the quorum needed to fix them.
         """
         current = self._local_state.membership
         for member in described:
@@ -152,9 +157,9 @@ class Preflight:
     def _check_retention(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
         """Refuse a change after which a voting witness (log only) could not supply slots that a full voter lacks (W1).
 
-        A new witness has no slots from before it joined, and no witness has kept slots for a new full voter. Peers
-        retain their logs for a witness only from when it joined (W2). So before it may vote, it must have the log up to
-        this leader's first entry (the barrier), which follows that point.
+        A new witness has no slots from before it joined, and no witness has kept slots for a full replica that has just
+        become a voter. Peers retain their logs for a witness only from when the witness joined (W2). So a witness may
+        vote only once it has the log up to this leader's first entry, which comes after the witness joined.
         """
         witnesses = voters.intersection(member.node for member in described if member.is_witness)
         before = self._local_state.membership.voters
@@ -174,7 +179,7 @@ class Preflight:
     def _is_promotable(self, node: NodeId) -> bool:
         """Return whether ``node`` may vote in the new membership: it is a voter already, or has nearly caught up.
 
-        Nearly is enough, because under load a learner always lags a little (M8).
+        A small lag is allowed, because under load a learner is never fully caught up (M8).
         """
         if self._local_state.membership.is_voter(node):
             return True

@@ -109,7 +109,7 @@ class Acceptor:
         self._acks.setdefault((sender, message.ballot), []).append(message.slot)
 
     def on_confirm(self, sender: NodeId, message: Confirm) -> None:
-        """Confirm that no higher ballot is promised here. This needs no write, because it promises nothing."""
+        """Confirm to a ReadIndex check that no higher ballot is promised. No write is needed: it promises nothing."""
         if not self._may_answer(sender, message.ballot):
             return
         if message.ballot < self.promise:

@@ -98,7 +98,7 @@ class Divergence:
 
     @property
     def contradiction(self) -> Contradiction | None:
-        """The voters whose digests differ from this node's, or None if there are none or a majority agrees with it."""
+        """The voters whose state digest differs from this node's; None if none does or a majority shares ours."""
         against = [peer for peer in self._peers.voters if peer.differs_at is not None]
         if not against:
             return None

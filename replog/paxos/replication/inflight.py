@@ -131,9 +131,10 @@ class Inflight:
                     return
 
     def resend_dropped(self) -> None:
-        """Resend the Accepts that a voter is known to have dropped. It learns already chosen slots by catching up.
+        """Resend the Accepts that a voter is known to have dropped, except for chosen slots, which it gets by catch-up.
 
-        Other Accepts may still be in transit, and a second copy would only make a slow connection slower.
+        Its other unanswered Accepts may still be in transit, and a second copy would only make a slow connection
+        slower.
         """
         for peer in self._peers.voters:
             in_flight = peer.in_flight

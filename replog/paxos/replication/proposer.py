@@ -116,12 +116,15 @@ class Proposer:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether this leader has committed a membership change. That ends its ballot, once it is announced (M5)."""
+        """Whether this leader has committed a membership change. Its ballot ends once that is announced (M5)."""
         return BEFORE_LOG < self.stop_slot <= self.inflight.chosen_through
 
     @property
     def has_adopted_stop(self) -> bool:
-        """Whether phase 1 found a membership change that may be chosen, so new voters may already be choosing (M13)."""
+        """Whether phase 1 found a membership change that may already be chosen.
+
+        If so, the new voters may already be committing slots without this node (M13).
+        """
         return BEFORE_LOG < self.stop_slot == self.barrier_slot
 
     @property

@@ -62,7 +62,10 @@ class Reads:
         return None
 
     def begin_round(self, chosen_through: Slot, now_s: float) -> None:
-        """Start a confirmation round at ``chosen_through`` for all queued reads, unless a round is in flight."""
+        """Ask the voters to confirm this node's leadership for all queued reads, unless such a round is in flight.
+
+        ``chosen_through`` is the commit position that those reads must see.
+        """
         if self._asked or not self._waiting:
             return
         self._asked, self._waiting = self._waiting, []

@@ -82,9 +82,9 @@ class LocalState(Monotonic):
 
     @property
     def _foreign_reason(self) -> str:
-        """Why this node must not vote if the membership records a different data directory id for it; else empty.
+        """Why this node must not vote because its data directory is not the one recorded in the membership; else empty.
 
-        This directory lacks the promises that the recorded one made (M7).
+        A different directory lacks the promises that the recorded one made (M7).
         """
         known = self.membership.described_as(self.node).incarnation
         if not known or not self.incarnation or known == self.incarnation:
@@ -147,7 +147,7 @@ class LocalState(Monotonic):
             self.damaged = frozenset(slot for slot in self.damaged if slot > through)
 
     def on_installing(self, through: Slot) -> None:
-        """Record that a snapshot at ``through`` is about to be installed. ``BEFORE_LOG`` clears the mark."""
+        """Record that a snapshot of slot ``through`` is about to be installed. ``BEFORE_LOG`` means that none is."""
         self.installing_through = through
 
     def on_installed(self, through: Slot) -> None:

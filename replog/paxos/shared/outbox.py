@@ -75,7 +75,7 @@ class Outbox:
     def take_own(self) -> list[Message]:
         """Remove and return this node's messages to itself that were queued to follow a log write.
 
-        If this event-loop iteration has something to write, they must keep waiting, and the result is empty.
+        If this event-loop iteration has a log write, the messages stay queued for its fsync and the result is empty.
         """
         if self.needs_write():
             return []
@@ -124,7 +124,7 @@ class Outbox:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there are no effects to return. A new commit position alone does not count."""
+        """Whether the outbox has no work for the driver. A new commit position alone does not count as work."""
         return not (
             self.sends
             or self.release

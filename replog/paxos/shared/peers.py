@@ -135,17 +135,17 @@ class Peer:
             self.arriving_rounds -= 1
 
     def is_led_by(self, ballot: Ballot, round_heard: int) -> bool:
-        """Return whether the peer follows ``ballot``, by its reply in this round or else its own heartbeat."""
+        """Return whether the peer follows the leader of ``ballot``, judging by its reply or heartbeat in this round."""
         if self.reply is not None and self.heard_round == round_heard:
             return self.reply.promise == ballot and self.reply.is_voting
         return self.follows == ballot and self.follows_round == round_heard
 
     def is_heard(self, *, since: int) -> bool:
-        """Return whether the peer sent a heartbeat or a reply in round ``since`` or later, or is sending a large
-        message.
+        """Return whether the peer has shown a sign of life in heartbeat round ``since`` or later.
 
-        A heartbeat alone is enough, because this node's heartbeats to the peer may be queued behind a large message. A
-        peer that never receives them reports that itself.
+        A heartbeat, a heartbeat reply and a large message that is still arriving all count. A reply is not required,
+        because this node's heartbeats may be queued behind a large message. A peer that never receives them reports
+        that itself.
         """
         has_answered = self.reply is not None and self.heard_round >= since
         return has_answered or self.follows_round >= since or self.arriving_rounds > 0
@@ -249,9 +249,9 @@ class Peers(dict[NodeId, Peer]):
             peer.lacks.clear()
 
     def keep_lacking(self, above: Slot, damaged: frozenset[Slot]) -> None:
-        """Trim the notes of which slots each peer cannot send to the slots that this node still needs.
+        """Stop tracking which slots each peer cannot send, except for the slots that this node still needs to fetch.
 
-        Those are the slots after ``above`` and the corrupt ones in ``damaged``.
+        It needs the slots after ``above`` and the corrupt ones in ``damaged``.
         """
         for peer in self.members_and_guests:
             if peer.lacks:

@@ -48,9 +48,9 @@ class PendingWrites:
         return now_s - self._pending[0].asked_at_s if self._pending else 0.0
 
     def enter(self, outbox: Outbox, now_s: float) -> tuple[int, LogWrite | None, list[Outbound]]:
-        """Register this iteration's log write. Return its ticket (a serial number, or 0), the write, and its messages.
+        """Register this event-loop iteration's log write as awaiting its fsync.
 
-        Those messages may be sent only once the write is durable.
+        Return its ticket (a serial number, or 0), the write, and the messages that may be sent only once it is durable.
         """
         needs_write = outbox.needs_write()
         if not needs_write and not outbox.after_write:

@@ -47,7 +47,7 @@ class MembershipChecker:
         return [*self.released[-2:], *(one for one in self._proposed if _follows(one, self.newest))]
 
     def count_changes(self) -> Counter[str]:
-        """Count what the chosen membership changes did, by kind."""
+        """Count the committed membership changes by kind."""
         count: Counter[str] = Counter()
         for old, new in pairwise(self.released):
             added, promoted = set(new.members) - set(old.members), set(new.voters) - set(old.voters)

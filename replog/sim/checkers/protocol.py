@@ -232,7 +232,11 @@ class ProtocolChecker:
             self.members.on_voted(record, holders)
 
     def on_recovered(self, node: NodeId, before: SimLogStore, found: SimLogStore) -> None:
-        """Check that a restarted node recovered all durable data or stops voting, and has correct chosen slots."""
+        """Check the log that a node recovered at a restart.
+
+        Its committed slots must have the chosen values. It must hold all data that was durable before the restart,
+        unless the node has marked the log as untrusted and so stops voting.
+        """
         for number in range(max(before.chosen_through, found.compacted_through) + 1, found.chosen_through + 1):
             if found.is_intact(Slot(number)):
                 what = f"{node_name(node)} begins with slot {number} known chosen"

@@ -128,7 +128,7 @@ class Client:
         return not self._calls and not self._reads and not self._io_loop.is_waited_for
 
     def refresh_endpoints(self, membership: Membership, up: Collection[NodeId]) -> None:
-        """Give the client the current member addresses if it knows none of the nodes in ``up``."""
+        """Give the client the current member addresses if it knows the address of no running node (``up``)."""
         self._io_loop.refresh_endpoints(membership, up)
 
     def start(self) -> None:

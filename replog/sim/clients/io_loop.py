@@ -101,7 +101,7 @@ class SimIoLoop:
             self._link.close()
 
     def refresh_endpoints(self, membership: Membership, up: Collection[NodeId]) -> None:
-        """Give the client the current member addresses, as an operator would, if it knows no node in ``up``."""
+        """Give the client the current member addresses, as an operator would, if it knows no running node (``up``)."""
         if not {address_of(node) for node in up}.intersection(self._endpoints.addresses):
             self._count["client_lost"] += 1
             self._endpoints.learn(map(address_of, membership.members), membership.version)

@@ -60,7 +60,7 @@ class Follower:
     def has_seen(self, last: Slot, members: frozenset[NodeId]) -> bool:
         """Return whether the log reader is finished: it has read past slot ``last``, or cannot be expected to.
 
-        The second case applies if only an unreachable member may have the next slot.
+        It cannot be expected to continue if only an unreachable member may have its next slot.
         """
         if self.next_slot > last:
             return True

@@ -99,10 +99,10 @@ class FaultTargets:
 
 
 def _can_catch_up(witness: Host, state: Host) -> bool:
-    """Return whether ``witness`` can catch up from the full replica ``state``.
+    """Return whether ``witness``, a log-only member, can catch up from the full replica ``state``.
 
-    It can continue from the end of its own log, or skip to the replica's compaction point unless a snapshot install set
-    that point.
+    It can if the replica's log still has all the slots that it lacks. It may also skip to the replica's compaction
+    point, unless the replica compacted that far to install a peer's snapshot.
     """
     floor = state.disk.compacted_through
     return floor <= witness.disk.chosen_through or floor > state.store.installed_through

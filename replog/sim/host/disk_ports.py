@@ -311,9 +311,9 @@ class SimStatePort:
         host.put(done)
 
     def _crash_point(self) -> str:
-        """Decide whether the process crashes ``before`` or ``after`` a state store job. Return "" for no crash.
+        """Decide whether to inject a crash around the next state store job, such as a flush.
 
-        The result may also name the type of job to which it applies.
+        Return ``"before"``, ``"after"``, or ``""`` for no crash. The result may also name the type of job to crash at.
         """
         faults = self._host.faults
         if faults.job_crash_rate and self._random.random() < faults.job_crash_rate:

@@ -191,7 +191,7 @@ class TurnWatch:
     def _check_flushes(self, driver: Driver, now_s: float) -> None:
         """Check that a busy node still flushes its state regularly, which bounds the work to replay after a crash.
 
-        A gap between two driver iterations counts as at most one flush interval.
+        The time between two driver iterations adds at most one flush interval to the measured delay.
         """
         host, jobs, interval_s = self._host, driver.jobs, driver.options.flush_interval_s
         passed_s, self._turn_at_s = now_s - self._turn_at_s, now_s

@@ -101,7 +101,10 @@ class SimPeers:
                 host.scheduler.after(delay_s, target.receive, target.run_number, host.node, incarnation, arriving)
 
     def bytes_received(self, peer: NodeId) -> int:
-        """Return the number of messages received from ``peer`` in place of bytes, or -1 if it is disconnected."""
+        """Return a counter that grows as data arrives from ``peer``, or -1 if the peer is disconnected.
+
+        The simulator counts messages instead of bytes.
+        """
         return -1 if peer in self._closed else self._received[peer]
 
     def reset(self, peer: NodeId) -> None:

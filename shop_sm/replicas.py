@@ -103,7 +103,7 @@ async def wait_for_replicas(log: Client) -> None:
     Logs a warning that names the replicas being waited for and those that did not respond.
     """
     logged, hung = "", 0
-    while obstacle := await reason_to_wait(log, waits_for_hung=hung < HANGING_POLLS_MAX):
+    while obstacle := await reason_to_wait(log, is_patient=hung < HANGING_POLLS_MAX):
         hung += obstacle.endswith(HANGS)
         if obstacle != logged:
             LOGGER.warning("waiting to begin: %s", obstacle)
@@ -111,7 +111,7 @@ async def wait_for_replicas(log: Client) -> None:
         await anyio.sleep(SURVEY_INTERVAL_S)
 
 
-async def reason_to_wait(log: Client, *, waits_for_hung: bool) -> str:
+async def reason_to_wait(log: Client, *, is_patient: bool) -> str:
     """Return why this client must not send commands yet (an outdated or hung replica), or an empty string if it may.
 
     An unresponsive replica delays the client only briefly, because the replica may be down permanently.
@@ -120,7 +120,7 @@ async def reason_to_wait(log: Client, *, waits_for_hung: bool) -> str:
         found = await survey_replicas(log, 4 * ANSWERED_WITHIN_S)
     except ReplogError:
         return "no replica answers"
-    if found.hanging and not found.older and waits_for_hung:
+    if found.hanging and not found.older and is_patient:
         return f"{', '.join(found.hanging)} {HANGS}"
     if found.silent and not found.older:
         LOGGER.warning("%s did not answer; upgrade any older shop there before it rejoins", ", ".join(found.silent))
@@ -148,3 +148,9 @@ class CheckedLog:
 
     async def query(self, request: bytes, *, consistency: Consistency, timeout: float) -> bytes:  # noqa: ASYNC109
         return await self._log.query(request, consistency=consistency, timeout=timeout)
+
+
+# Aliases for programs written against release 0.1.0.
+HANGING_LOOKS = HANGING_POLLS_MAX
+look_at_replicas = survey_replicas
+what_is_in_the_way = reason_to_wait

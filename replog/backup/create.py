@@ -218,7 +218,7 @@ def _facts_of(
 
 
 async def _read(reader: StateReader, writer: BackupWriter, progress: Callable[[int], None]) -> bytes:
-    """Write the snapshot that a node sends to the backup, and return the snapshot's name."""
+    """Download a snapshot from a node into the backup file, and return the snapshot's name."""
     async with aclosing(reader.pieces()) as pieces:
         async for piece in pieces:
             if not piece.position:

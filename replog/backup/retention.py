@@ -33,8 +33,8 @@ class StoredBackup:
     wrong.
 
     Attributes:
-        log_time_ms: The state's log time, or the creation time if the header is unreadable. It sorts before ``slot``
-            because a recreated cluster counts slots from 1 again.
+        log_time_ms: The replicated clock at the backup's last slot, or the creation time if the header is unreadable.
+            It is the primary sort key, because a recreated cluster counts slots from 1 again.
         slot: The state's last slot.
         made: The creation time in the file name.
         cluster_id: The cluster's id in hex. Empty if the header is corrupt or the file has the wrong length.

@@ -1,9 +1,9 @@
 """Reload a node's certificates while it runs, periodically and on request.
 
 New connections use the latest files. If the certificate authorities have changed, all existing connections are
-reopened, so that a retired CA no longer grants access. Connections still in their handshake are closed first, because
-they could otherwise delay it and survive. Peers follow one at a time to preserve the quorum, and then clients, which
-reconnect by themselves. Unusable files never stop the node or close a connection.
+reopened, so that a retired CA no longer grants access. Connections still in their handshake are closed first, so that
+none completes later under the old CA. Peer connections are then reopened one at a time to preserve the quorum. Client
+connections are closed last; clients reconnect by themselves. Unusable files never stop the node or close a connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Names, flags and JSON keys of the first release that today's code keeps as aliases."""
+"""Names, flags and JSON keys of earlier releases that today's code keeps as aliases."""
 
 from __future__ import annotations
 
@@ -67,3 +67,10 @@ def test_bench_steady_takes_minutes_and_prints_the_original_keys(tmp_path: Path)
 def test_bench_steady_refuses_an_impossible_duration(minutes: str) -> None:
     output = TODAY.run("-m", "bench", "steady", "--minutes", minutes, "--json", exit_codes=(2,))
     assert "positive number of minutes" in json.loads(output)["error"]["message"]
+
+
+def test_the_shop_keeps_the_old_names_of_its_replica_checks() -> None:
+    replicas = importlib.import_module("shop_sm.replicas")
+    assert replicas.look_at_replicas is replicas.survey_replicas
+    assert replicas.what_is_in_the_way is replicas.reason_to_wait
+    assert replicas.HANGING_LOOKS == replicas.HANGING_POLLS_MAX

@@ -218,8 +218,8 @@ def _check_members(node: Node) -> None:
     unknown = ", ".join(node_name(member) for member, address in addresses.items() if not address)
     if unknown:
         raise ConfigError(
-            f"members has no address of {unknown}, and neither has the log in {config.data_dir}: list every node "
-            "that the directory was formatted for, with its current address."
+            f"no address is known for {unknown}, either in the members setting or in the log in {config.data_dir}. "
+            "In members, list every node that the directory was formatted for, with its current address."
         )
     if not (node.address or node.driver.replica.membership.was_removed(node.node)):
         raise ConfigError(f"{node_name(node.node)} has no address to listen on: set bind, like 0.0.0.0:7101.")
@@ -231,7 +231,9 @@ def check_certificate(credentials: Credentials | None, identity: Identity, direc
         return
     own = credentials.own
     if why := identity_mismatch(own.principal, identity.node):
-        raise ConfigError(f"[tls] wrong certificate: {directory} belongs to {node_name(identity.node)}, but {why}.")
+        raise ConfigError(
+            f"[tls] wrong certificate: the data directory {directory} belongs to {node_name(identity.node)}, but {why}."
+        )
     if cluster_bytes(own.cluster) != identity.cluster:
         raise ConfigError(
             f"[tls] the certificate is for cluster {own.cluster}, and {directory} belongs to {identity.cluster.hex()}; "

@@ -58,7 +58,11 @@ _T = TypeVar("_T")
 
 
 class ReadRunner:
-    """Runs read-only functions on a store, and records the first storage error and API misuse among them."""
+    """Runs queries and invariant checks on a state store.
+
+    It records the first storage error and the first invalid call of the state API, even if the state machine catches
+    them.
+    """
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
@@ -66,7 +70,9 @@ class ReadRunner:
         self.misuse = ""
 
     def read(self, ask: Callable[[Reader], _T]) -> _T:
-        """Call ``ask`` with a new read-only view of the state, then close the view so that reads stay independent."""
+        """Call ``ask`` with a new read-only view of the state. The view is closed afterwards, so no scan outlives the
+        call.
+        """
         view = Reader(self._store)
         try:
             return ask(view)
@@ -344,7 +350,11 @@ class Applier:
         return self._checkpoint
 
     def settings_to_tell(self) -> bytes:
-        """Return the submission that a leader must propose to put its session settings into effect; empty if none."""
+        """Return the log entry that this node must propose if it is the leader, or empty bytes if there is none.
+
+        The entry either ends the replay of a log that was migrated from replog's first release, or puts this node's
+        configured client session limits into effect.
+        """
         return b"" if self.is_bare else self._first_release.switch_entry() or self._session_handler.settings_to_tell()
 
     def is_open(self, session: int, key: bytes) -> bool | None:

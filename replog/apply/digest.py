@@ -92,7 +92,7 @@ class RunningDigest:
         return len(written)
 
     def restart(self, value: bytes) -> None:
-        """Start a new chain from ``value``. Call it between two slots."""
+        """Restart the digest's hash chain from the hash ``value``. Call this only between two slots."""
         self.value = self._folded = value
 
     def close(self, slot: Slot) -> bytes:

@@ -43,7 +43,7 @@ def call_user_code(what: str, run: Callable[[], _T]) -> _T:
             f"{what}: {error}; is its package installed in this environment, or its file in the working directory?"
         ) from error
     except SyntaxError as error:
-        raise ConfigError(f"{what}: {error.msg} ({error.filename}, line {error.lineno}).") from error
+        raise ConfigError(f"{what}: syntax error in {error.filename}, line {error.lineno}: {error.msg}.") from error
     except (Exception, SystemExit) as error:
         place = traceback.extract_tb(error.__traceback__)[-1]
         raise ConfigError(

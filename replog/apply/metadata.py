@@ -140,7 +140,10 @@ def read_membership(store: Records) -> Membership | None:
 
 
 def follow(store: StateStore, current: Membership | None, chosen: Membership) -> Membership | None:
-    """Store and return the membership ``chosen`` if it is the next version; otherwise return ``current``."""
+    """Store the committed membership ``chosen`` if its version directly follows that of ``current``.
+
+    Returns the membership that is in effect afterwards.
+    """
     if chosen.version != (current.version if current else 1) + 1:
         return current
     store.put_record(MEMBERSHIP_KEY, encode_value(chosen))
@@ -167,9 +170,9 @@ def record_genesis(store: StateStore, restored: Restored | None, first_batch: by
     genesis, known = genesis_of(first_batch), store.get_record(GENESIS_KEY)
     if known and genesis != known:
         raise StorageError(
-            "this node's log did not begin with the same command as the log of the cluster that it joined: it was "
-            "copied from a node of another cluster with the same name. Stop that node, then join this machine again "
-            "with a new data directory (`replog join`)."
+            "this node's log was copied from a different cluster with the same name: its first batch of commands "
+            "differs from that of the cluster that this node joined. Stop the node of the other cluster, then join "
+            "this machine again with a new data directory (`replog join`)."
         )
     store.put_record(GENESIS_KEY, genesis)
     if restored is None:
@@ -191,9 +194,9 @@ def read_settings(store: Records, options: SessionOptions) -> SessionSettings:
 
 
 def are_settings_logged(store: StateStore, settings: SessionSettings) -> bool:
-    """Return whether the log alone determines the session ``settings``, so that a replay would use the same ones.
+    """Return whether replaying the log would arrive at the client session limits ``settings``.
 
-    It does not if an older release, which did not log them, ran with non-default settings.
+    It would not if an older release ran with non-default limits, because older releases did not write them to the log.
     """
     return store.get_record(_SETTINGS_KEY) is not None or settings == SessionSettings.of(SessionOptions())
 

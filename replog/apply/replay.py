@@ -106,8 +106,8 @@ def refuse_other_python(terms: Mapping[str, str]) -> None:
     python = terms.get("Python", python_tag())
     if python != python_tag():
         raise Refused(
-            f"cannot replay the log: it was run by Python {python}, and this process's "
-            f"{python_tag()} might compute a different state; use {python}."
+            f"cannot replay the log: the cluster applied it with Python {python}, and Python {python_tag()} "
+            f"might compute a different state; use {python}."
         )
 
 

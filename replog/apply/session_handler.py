@@ -48,7 +48,7 @@ class SessionHandler:
         return SessionSettings.of(self._sessions.options)
 
     def settings_to_tell(self) -> bytes:
-        """Return the submission that puts this node's configured settings into effect; empty if they already are."""
+        """Return the log entry that puts this node's configured session limits into effect; empty if not needed."""
         is_known = self._are_settings_logged and self.settings == self._wanted
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
 

@@ -90,11 +90,11 @@ class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
 
     @classmethod
     def of(cls, options: SessionOptions) -> SessionSettings:
-        """Extract the settings that affect which commands run from ``options``."""
+        """Return the session limits in ``options`` that must be replicated, because they decide which commands run."""
         return cls(options.sessions_max, options.session_idle_max_s, options.replies_kept_max)
 
     def over(self, options: SessionOptions) -> SessionOptions:
-        """Return a copy of ``options`` with these settings applied."""
+        """Return a copy of ``options`` in which these replicated session limits replace the configured ones."""
         return attrs.evolve(
             options,
             sessions_max=self.sessions_max,
@@ -128,7 +128,7 @@ def decode_submission(data: bytes) -> Submission:
         MalformedSubmission: The bytes are invalid. No other exception is raised.
     """
     if data[:2] not in _SUBMISSION_STARTS:
-        raise MalformedSubmission("the first bytes match no submission type that this release knows")
+        raise MalformedSubmission("the submission's first bytes match no submission type that this release knows")
     try:
         return _submission_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

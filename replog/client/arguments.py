@@ -93,7 +93,7 @@ def count_checked(value: int, argument: str, what: str) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{argument} must be an integer, not {type(value).__name__}")
     if not 1 <= value <= COUNT_MAX:
-        raise ValueError(f"{argument} = {value} is out of range: {what} count from 1 to {COUNT_MAX}")
+        raise ValueError(f"{argument} = {value} is out of range: {what} are numbered from 1 to {COUNT_MAX}")
     return int.__int__(value)
 
 
@@ -163,7 +163,7 @@ def name_checked(name: str) -> str:
     try:
         is_short = len(name.encode()) <= NAME_BYTES_MAX
     except UnicodeEncodeError:
-        raise ValueError(f"name = {name!r} is not valid Unicode") from None
+        raise ValueError(f"the client name {name!r} is not valid Unicode") from None
     if not is_short:
-        raise ValueError(f"name is longer than {NAME_BYTES_MAX} bytes")
+        raise ValueError(f"the client name is longer than {NAME_BYTES_MAX} bytes")
     return str.__str__(name)

@@ -290,7 +290,7 @@ class Client:
                 return
             pause_s = backoff.next_s()
             if not answer.may_pass or anyio.current_time() + pause_s > deadline_s:
-                raise question.refused(Refused(f"leadership was not handed over: {answer.reason}"))
+                raise question.refused(Refused(f"the leader refused to transfer leadership: {answer.reason}"))
             await anyio.sleep(pause_s)
 
     async def members(self, *, is_stale: bool = False, timeout: float = 5.0) -> Members:  # noqa: ASYNC109

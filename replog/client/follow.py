@@ -195,7 +195,7 @@ class Follower:
                     if isinstance(message, RequestRefused):
                         raise refused(message)
                     if isinstance(message, NotLeader):
-                        raise NodeUnresponsive("knows no leader")
+                        raise NodeUnresponsive("the node knows no leader, so its log may be out of date")
                     if isinstance(message, MembersChanged):
                         self._endpoints.learn((address for _, address in message.members), message.version)
                     if not isinstance(message, Entries):

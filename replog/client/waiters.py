@@ -80,10 +80,10 @@ class Loop(Protocol):
     def beside(
         self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that runs ``run`` in the background. On exit it awaits ``leave``, then cancels
-        ``run``.
+        """Return a context manager that runs the coroutine function ``run`` in a background task.
 
-        ``run`` must not raise. An exception from the block propagates unchanged.
+        On exit, the context manager awaits the shutdown callback ``leave`` and then cancels the task. ``run`` must not
+        raise. An exception from the ``async with`` block propagates unchanged.
         """
 
 

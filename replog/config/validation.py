@@ -77,7 +77,7 @@ def _members(value: object, _kind: object) -> dict[NodeId, str]:
         except ValueError:
             raise TypeError(f"has the invalid node name {name!r}; nodes are called n1, n2 and so on") from None
         if not isinstance(address, str):
-            raise TypeError(f'has {address!r} for {name}; write "host:port"')
+            raise TypeError(f'must give {name} an address like "host:port", not {address!r}')
         if node in members:
             raise TypeError(f"names n{node} twice; name each node once")
         members[node] = address
@@ -99,7 +99,7 @@ def _table(strict: cattrs.Converter, kind: type) -> Structure:
 
     def structure(value: object, wanted: object) -> Any:
         if not isinstance(value, Mapping):
-            raise TypeError("must be a table with a heading in brackets")
+            raise TypeError("must be a table: a [heading] followed by key = value lines")
         return fields(value, wanted)
 
     return structure

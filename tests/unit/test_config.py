@@ -192,7 +192,7 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
             TOP + "members = {n0 = 'h:1'}\n",
             "members has the invalid node name 'n0'; nodes are called n1, n2 and so on.",
         ),
-        (TOP + "members = {n1 = 7101}\n", 'members has 7101 for n1; write "host:port".'),
+        (TOP + "members = {n1 = 7101}\n", 'members must give n1 an address like "host:port", not 7101.'),
         (
             TOP + "members = {n1 = 'h'}\n",
             "members: n1: 'h' is not host:port, like 127.0.0.1:7101; ports are 1 to 65535.",
@@ -213,7 +213,7 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
         (TOP + "bind = 7101\n" + MEMBERS, 'bind must be text in quotes, like "text", not 7101.'),
         (TOP + "state_machine = 'shop'\n" + MEMBERS, "state_machine: 'shop' is not module:Class, like shop_sm:Shop."),
         (TOP + "window_slots = 5\n" + MEMBERS, "window_slots is in the wrong place; it belongs under [paxos]."),
-        (TOP + "paxos = 3\n" + MEMBERS, "[paxos] must be a table with a heading in brackets."),
+        (TOP + "paxos = 3\n" + MEMBERS, "[paxos] must be a table: a [heading] followed by key = value lines."),
     ],
 )
 def test_a_mistake_at_the_top_is_named_by_its_key(file: Path, text: str, problem: str) -> None:

@@ -37,9 +37,10 @@ def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
 
 
 def agreeing(standing: Sequence[tuple[str, int, str]]) -> tuple[int, int]:
-    """Count the replicas that have identical state, and return (confirmed count, possible count).
+    """Return how many replicas are known to have identical state, and how many may have it.
 
-    Digests are comparable only at the same slot, so replicas at other slots add only to the possible count.
+    ``standing`` holds each replica's name, applied slot and state digest. Digests can be compared only at the same
+    slot, so a replica at another slot counts only towards the second number.
     """
     at_slots: dict[int, Counter[str]] = {}
     for _node, slot, digest in standing:

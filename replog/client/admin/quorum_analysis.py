@@ -201,10 +201,11 @@ class QuorumAnalysis:
 
     @property
     def rivals(self) -> list[MemberReport]:
-        """The nodes that may still hold the original data after a majority of the voters was reformatted.
+        """The nodes that may still hold the original data after a majority of the voters had their disks reformatted.
 
-        The reformatted voters form a new cluster with the old name. These nodes belong to a cluster of that name with a
-        different log, and they remember different data directory ids for a quorum of the voters.
+        The reformatted voters form a new, empty cluster with the old name, so the surviving nodes appear to belong to
+        another cluster. A survivor is recognized because it remembers other data directory ids for a quorum of the
+        voters.
         """
         return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
 

@@ -54,7 +54,7 @@ async def _status_of(address: str, timeout_s: float, tls: TlsChoice | Credential
     try:
         return decode_status(_reply(answer).report)
     except FrameError as error:
-        raise Unavailable(f"{address}: {error}") from error
+        raise Unavailable(f"cannot read the status of {address}: {error}") from error
 
 
 async def ask_statuses(
@@ -292,18 +292,17 @@ async def ask_transfer(
         raise OutcomeUnknown.of_request(f"{address} did not confirm the leadership transfer: {answer.problem}.")
     match _reply(answer):
         case NotLeader(leader=leader):
-            raise Refused(
-                f"cannot transfer leadership: {address} does not lead{f'; n{leader} does' if leader else ''}."
-            )
+            hint = f"; the leader is n{leader}" if leader else ""
+            raise Refused(f"cannot transfer leadership: {address} is not the leader{hint}.")
         case TransferAnswer(is_accepted=False, reason=reason):
-            raise Refused(f"leadership was not handed over: {reason}")
+            raise Refused(f"the leader refused to transfer leadership: {reason}")
 
 
 def _reply(answer: NodeAnswer[Reply]) -> Reply:
     if answer.code == NOT_ALLOWED:
-        raise NotAllowed(f"{answer.address}: {answer.problem}")
+        raise NotAllowed(f"{answer.address} refused the request: {answer.problem}")
     if answer.code == TOO_LARGE:
-        raise CommandTooLarge(f"{answer.address}: {answer.problem}.")
+        raise CommandTooLarge(f"{answer.address} refused the request: {answer.problem}.")
     if answer.reply is None:
         raise Unavailable(f"request to {answer.address} failed: {answer.problem}.")
     return answer.reply

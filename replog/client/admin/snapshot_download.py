@@ -105,7 +105,7 @@ class StateReader:
                     for message in decode_payload(Kind.NODE, payload, list):
                         if isinstance(message, RequestRefused):
                             error = NotAllowed if message.code == NOT_ALLOWED else Refused
-                            raise error(f"{self._address}: {message.reason}")
+                            raise error(f"{self._address} refused the snapshot download: {message.reason}")
                         if not isinstance(message, StatePiece):
                             continue
                         if message.applied_through < self._at_least:

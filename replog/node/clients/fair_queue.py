@@ -55,9 +55,9 @@ class FairQueue(Generic[_T]):
         self.count += 1
 
     def put_back(self, tenant: Hashable, item: _T, cost: int) -> None:
-        """Return the unfinished rest of an item to the front of its tenant's queue, and end that tenant's turn.
+        """Requeue a partly processed item at the front of its tenant's queue, and serve the other tenants first.
 
-        The cost of the rest is refunded, so that it is not charged twice.
+        ``cost`` is the cost of the unprocessed part. It is refunded, so that the tenant is not charged for it twice.
         """
         self.put(tenant, item, cost)
         queue = self._queues[tenant]

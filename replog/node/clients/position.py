@@ -33,9 +33,9 @@ class NodePosition:
         return self.applier.restored
 
     def gone_through(self, slot: Slot) -> Slot:
-        """Return the end of the range of slots that is unavailable to a client that reads the log from ``slot``.
+        """Return the slot up to which this node cannot serve the log to a client that wants to read from ``slot``.
 
-        That is the compaction point, or ``slot`` itself if that slot is corrupt here and no peer can repair it.
+        Normally this is the last compacted slot. It is ``slot`` itself if that slot is corrupt here and no peer has it.
         """
         is_lost = self._replica.is_damaged(slot) and self._replica.peers.are_without(slot)
         return slot if is_lost else self._replica.compacted_through

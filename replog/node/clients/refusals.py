@@ -29,7 +29,7 @@ REASONS: Final = {
     Refusal.TOO_LARGE: "the submission is above batch_bytes_max and was not proposed",
     Refusal.STORAGE_FULL: "the leader's disk, [log] bytes_max or address space is nearly used up; run "
     "`replog status` to see which, and free some space",
-    Refusal.NOT_LEADER: "this node does not lead",
+    Refusal.NOT_LEADER: "this node is not the leader",
 }
 
 

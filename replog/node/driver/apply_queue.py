@@ -60,9 +60,9 @@ class ApplyDelay:
         return self._until_s + self._gather_s / 2
 
     def goes_on(self, waiting_bytes: int, now_s: float) -> bool:
-        """Return whether this follower may keep postponing chosen slots, to apply them in one batch.
+        """Return whether this follower may keep delaying chosen slots, in order to apply them later in one batch.
 
-        If it may not, the timer for the next batch is restarted.
+        If the answer is no, the slots are due now, and the delay for the next batch starts.
         """
         replica = self._replica
         is_early = now_s < self._until_s and waiting_bytes < GATHERED_BYTES_MAX
@@ -78,7 +78,9 @@ class ApplyDelay:
         return False
 
     def end(self) -> None:
-        """Permanently stop batching chosen slots before applying, because the node is stopping or its state is read."""
+        """Apply chosen slots without delay from now on, because the node is stopping or the application reads its
+        state.
+        """
         self._gather_s, self._until_s = 0.0, -math.inf
 
 

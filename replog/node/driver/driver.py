@@ -396,7 +396,9 @@ class Driver:
         self._peers.send(target, [chunk])
 
     def _on_flush_begun(self) -> None:
-        """Schedule a driver iteration when a state flush starts, because applying may have paused to wait for it."""
+        """Schedule another driver iteration, because applying may have paused until a state flush took the buffered
+        writes.
+        """
         self.is_due = True
 
     def _compact_log(self) -> None:

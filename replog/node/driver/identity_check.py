@@ -144,12 +144,11 @@ class IdentityCheck:
         return ""
 
     def _is_about_this_history(self, event: IdentityAnswered, now_s: float) -> bool:
-        """Return whether the peer that answered the wiped-disk check is in this cluster, not an old one of the same
-        name.
+        """Return whether to trust a peer's claim that this node's disk was reformatted.
 
-        A node started from an old cluster's directory must not stop nodes that have acknowledged commands of their own.
-        A peer that was already running when this node started empty counts as a member: the startup check merely failed
-        to reach it.
+        The peer must belong to this cluster. Otherwise a node started from the directory of an older cluster with the
+        same name could stop healthy nodes from voting. The claim is trusted if this node has applied nothing, if both
+        logs begin with the same batch, or if the peer was already running when this node started with an empty log.
         """
         if self._genesis() in (b"", event.genesis):
             return True

@@ -190,7 +190,10 @@ class SilentLinks:
         """For each peer, the byte count received so far and the silent round in which that count was first seen."""
 
     def on_silence(self, peer: NodeId, rounds: int) -> None:
-        """Note the ``rounds``-th heartbeat round in a row without word from ``peer``, to detect a dead connection."""
+        """Handle ``peer`` missing ``rounds`` heartbeat rounds in a row.
+
+        The connection is reset if it has delivered no bytes at all for ``rounds_max`` rounds.
+        """
         received = self._peers.bytes_received(peer)
         if received < 0:
             return

@@ -35,8 +35,9 @@ def reconcile(
         recovered = _at_one_position(log, applied_through, installed_through, membership)
     except StorageFull as error:  # happens only while another process reads the log, so a restart can succeed
         raise Lacking(
-            f"the node cannot start: {error} A process that reads the log, such as `replog verify`, prevents the "
-            "reuse of free space. The stored data is intact: start the node again when that process has finished."
+            f"the node cannot start because its log has no free space: {error} Another process that is reading the "
+            "log, such as `replog verify`, prevents the reuse of free space. The stored data is intact: start the "
+            "node again when that process has finished."
         ) from error
     return msgspec.structs.replace(
         recovered,

@@ -47,9 +47,9 @@ class _Slot(msgspec.Struct, gc=False):
     """The time spent waiting while the state machine applied other slots."""
 
     def hold_up(self, seconds: float, now_s: float) -> None:
-        """Attribute a stall of the event loop to this slot's apply stage, because a slow command caused the stall.
+        """Count ``seconds`` of this slot's latency as apply time, because a slow command blocked the event loop.
 
-        Up to ``seconds`` are moved out of the latency stage that the slot is currently in.
+        The time is subtracted from the stage that the slot was in meanwhile, such as waiting for the quorum.
         """
         seconds = min(seconds, now_s - (self.chosen_s or self.durable_s or self.proposed_s))
         self.held_up_s += seconds

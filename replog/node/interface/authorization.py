@@ -164,10 +164,9 @@ def _pattern_checked(pattern: object) -> str:
 
 
 def _roles_checked(pattern: str, roles: object) -> frozenset[Role]:
-    named = f"access: {pattern!r}"
     if isinstance(roles, str) or not isinstance(roles, Iterable):
-        raise ValueError(f'{named} has {roles!r:.100}; roles must be a list, like ["read", "write"]')
+        raise ValueError(f'access: {pattern!r} has {roles!r:.100}; roles must be a list, like ["read", "write"]')
     given = frozenset(roles)
     if wrong := [role for role in given if role not in GIVEN]:
-        raise ValueError(f"{named} has the role {wrong[0]!r:.100}; the valid roles are {', '.join(TOLD)}.")
+        raise ValueError(f"access: {pattern!r} has the role {wrong[0]!r:.100}; the valid roles are {', '.join(TOLD)}.")
     return frozenset(Role(role) for role in given)

@@ -102,14 +102,17 @@ class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Seen(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """A recording entry: the driver read an external value that had changed since its previous read."""
+    """A recording entry: the new value of something that the driver polls, such as a byte counter."""
 
     name: str
     value: int
 
 
 class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """A recording entry for an event that was queued mid-iteration, by the driver call that is recorded next."""
+    """A recording entry for an event that was queued during a driver iteration.
+
+    The event is a side effect of the driver's I/O call in the next entry.
+    """
 
     event: RecordedEvent
 
@@ -172,7 +175,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
-    """The recorded log position of a newly created applier, from which replay starts it."""
+    """The state of an ``Applier`` when it was created, recorded so that a replay starts from the same position."""
 
     applied_through: Slot
     log_time_ms: int

@@ -74,7 +74,9 @@ class Tape(Protocol):
         """
 
     def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
-        """Return the current or recorded value of something that changes outside the driver."""
+        """Return a value that the driver polls. Recording calls ``look`` and stores the result; replay returns the
+        stored one.
+        """
 
     def reading(self, clock: Callable[[], float]) -> float:
         """Return a real or replayed clock reading."""

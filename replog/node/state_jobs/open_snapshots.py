@@ -103,7 +103,10 @@ class OpenSnapshots:
                     entry.on_read(link, now_s)
 
     def fetched_through(self, through: Slot, now_s: float) -> Slot:
-        """Return how far the log may be compacted, at most to ``through``, while peers are fetching snapshots."""
+        """Return the last slot, at most ``through``, that may be compacted while peers are fetching snapshots.
+
+        Each of those peers will need the log entries that follow its snapshot.
+        """
         if not self._kept:
             return through
         self._check_transfers(now_s)

@@ -238,9 +238,9 @@ class StateJobs:
         return None
 
     def set_aside(self) -> bool:
-        """Start a flush of the state if one is due and no slot is partly applied.
+        """Begin a flush of the state, if one is due and no slot is partly applied, by freezing the buffered writes.
 
-        Returns whether a flush has collected changes that are still waiting to be written to disk.
+        Returns whether frozen writes are waiting for a background job to write them to disk.
         """
         applier, is_due = self._position.applier, self._turn_now_s() >= self._flush_at_s and not self.is_installing
         if is_due and not (self._is_flush_unfinished or applier.is_flushed) and applier.begin_flush():

@@ -38,9 +38,10 @@ def is_misplaced(state: Path, log: LogStore) -> bool:
 
 
 def floor_chunk(replica: Replica, store: StateStore, witness: NodeId, log_time_ms: int) -> SnapshotChunk | None:
-    """Return the empty snapshot that tells a witness where its log continues and who the members are.
+    """Return the snapshot for a lagging witness (a member that stores only the log).
 
-    Returns None if the witness may not skip ahead yet; it will ask again.
+    The snapshot has no application data, only the membership and the slot after which the witness's log continues.
+    Returns None if the witness may not skip any slots yet; it will ask again.
     """
     floor = replica.floor_for(witness, store.installed_through)
     if floor == BEFORE_LOG:

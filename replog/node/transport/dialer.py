@@ -29,8 +29,9 @@ _random: Final = random.Random()
 
 @attrs.define(eq=False)
 class _Dialled:
-    """The state of one peer's dial task. The task reads its route from here, because a cancelled task may run until its
-    next checkpoint after the peer has been removed from the dialer's routes.
+    """The state of the task that dials one peer.
+
+    The task has its own reference to the route, because it may run briefly after the peer was removed from the dialer.
     """
 
     route: Route

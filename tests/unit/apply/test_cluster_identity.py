@@ -97,7 +97,7 @@ def test_the_log_of_another_cluster_is_not_run() -> None:
     """Who taught it did not say whose it is: nothing of it becomes durable."""
     store = MemoryStateStore()
     store.put_record(GENESIS_KEY, genesis_of(LOG[3]))
-    with pytest.raises(StorageError, match="copied from a node of another cluster with the same name"):
+    with pytest.raises(StorageError, match="copied from a different cluster with the same name"):
         live(store)
     store.crash()
     assert store.durable_through == 0

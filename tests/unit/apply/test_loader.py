@@ -40,7 +40,7 @@ def written(folder: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch)
     [
         ("raises_at_import", "1 / 0", r"can't be loaded: ZeroDivisionError: division by zero \(.*raises_at_import.py"),
         ("exits_at_import", "raise SystemExit(7)", r"can't be loaded: SystemExit: 7 \(.*line 1\)"),
-        ("is_no_python", "\ndef broken(:", r"can't be loaded: .* \(.*is_no_python.py, line 2\)"),
+        ("is_no_python", "\ndef broken(:", r"can't be loaded: syntax error in .*is_no_python.py, line 2: "),
         ("lacks_a_package", "import surely_not_here", "No module named 'surely_not_here'; is its package installed"),
         ("lacks_the_class", "", r"lacks_the_class.py has no Machine"),
         ("has_a_function", "def Machine(): ...", "Machine is not a subclass of replog.StateMachine"),

@@ -167,7 +167,7 @@ def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytes
 def test_a_log_of_another_python_is_not_run() -> None:
     """Its state machine might answer otherwise."""
     refuse_other_python({"Python": python_tag()})
-    with pytest.raises(Refused, match="was run by Python another"):
+    with pytest.raises(Refused, match="applied it with Python another"):
         refuse_other_python({"Python": "another"})
 
 

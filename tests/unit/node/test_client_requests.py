@@ -286,7 +286,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
             await asker.transfer_leadership(f"n{target.number}")
         await eventually(lambda: target.node.replica.is_leading)
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
-        with pytest.raises(Refused, match="not handed over: n9 is not a voter"):
+        with pytest.raises(Refused, match="refused to transfer leadership: n9 is not a voter"):
             await client.transfer_leadership("n9")
         with pytest.raises(ValueError, match="'two' is not a node id"):
             await client.transfer_leadership("two")
@@ -298,7 +298,7 @@ async def test_a_follower_that_is_asked_alone_names_the_leader(tmp_path: Path) -
         leader = await cluster.leader()
         (follower, _other) = await cluster.followers()
         await eventually(lambda: follower.node.status().leader == f"n{leader.number}")
-        with pytest.raises(Refused, match=f"does not lead; n{leader.number} does"):
+        with pytest.raises(Refused, match=f"is not the leader; the leader is n{leader.number}"):
             await ask_transfer(follower.address)
 
 

@@ -67,7 +67,7 @@ async def test_a_node_that_does_not_lead_answers_for_itself() -> None:
     async with scripted_nodes(follows) as (node,):
         assert (await replog.ask_status(node.address)).node == "n1"
         assert await replog.ask_query(node.address, b"a") == (b"answer", 7)
-        with pytest.raises(Refused, match="n2 does"):
+        with pytest.raises(Refused, match="the leader is n2"):
             await replog.ask_transfer(node.address, "n3")
 
 

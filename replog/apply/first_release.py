@@ -28,7 +28,7 @@ from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING, SWITCHED, StateStore
 
 from .executor import CommandLoop, SlotRun
-from .first_release_layout import decode_first_release
+from .first_release_submissions import decode_first_release
 from .limits import FAILURE_BYTES_MAX
 from .outcomes import Replies
 from .sessions import Session, SessionOptions, Sessions

@@ -77,7 +77,8 @@ bench-smoke: env  ## every measurement, and every system that is installed besid
 bench: env  ## measure this machine: throughput, latency, reads, failover, recovery
 	$(BIN)/python -m bench all
 
-map: env  ## the tables of docs/ARCHITECTURE.md and docs/METRICS.md that are made from the modules
+map: env  ## regenerate the reference pages and the other tables that come from the code
+	$(BIN)/python -m tests.repository.reference
 	$(BIN)/python -m tests.repository.doc_tables --write
 
 drill: env  ## a shop under load is saved, destroyed, restored to a moment, and compared to the cent: a minute

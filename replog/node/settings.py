@@ -56,9 +56,15 @@ class TransportOptions:
     redial_max_s: float = attrs.field(default=0.5, validator=gt(0.0))
     """The maximum delay between attempts to reconnect to a peer."""
     peer_payload_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
+    """The size limit of a frame from a peer; a larger frame closes the connection. It must be at least 64 KiB above
+    ``[paxos] window_bytes`` and ``piece_bytes_max``.
+    """
     client_payload_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
+    """The size limit of a frame from a client. It must be above ``[paxos] batch_bytes_max``."""
     peer_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
+    """The send buffer per peer. When it is full, frames are dropped and the peer later catches up from the log."""
     client_buffer_bytes_max: int = attrs.field(default=64 * 2**20, validator=ge(1))
+    """The send buffer per client. When it is full, the client must reconnect and resend its requests."""
 
 
 @attrs.frozen(kw_only=True, field_transformer=with_type_checks)
@@ -79,7 +85,7 @@ class NodeOptions:
     """
     log_tail_bytes: int = attrs.field(default=1024 * MIB, validator=ge(1))
     """The size limit of the retained log. Above it the oldest slots are compacted, even within ``log_tail_slots``.
-    Under load, one slot holds hundreds of commands.
+    Under load, one slot holds hundreds of commands. The log is also shortened when disk space runs low.
     """
     inbox_submissions_max: int = attrs.field(default=65_536, validator=ge(1))
     """The maximum number of client submissions queued ahead of Paxos. Above it the node stops reading from clients
@@ -96,13 +102,16 @@ class NodeOptions:
     apply_slots_max: int = attrs.field(default=64, validator=ge(1))
     """The maximum number of slots applied in one event-loop iteration, so that heartbeats are not delayed."""
     state_piece_bytes: int = attrs.field(default=1 * MIB, validator=ge(1))
-    """The chunk size for sending a snapshot to a peer."""
+    """The chunk size for sending a snapshot to a peer. It must not exceed ``[paxos] window_bytes``."""
     image_idle_max_s: float = attrs.field(default=10.0, validator=gt(0.0))
-    """An open snapshot is closed once its last chunk has been delivered and it has not been requested for this long."""
+    """An open snapshot is closed once its last chunk has been delivered and it has not been requested for this long.
+    The log after it is retained until the receiver has caught up or has stalled for six times as long, unless free
+    space falls below twice ``[log] reserve_bytes``.
+    """
     follow_credit_max: int = attrs.field(default=1024, validator=ge(1))
     """The maximum number of slots in flight to one client that follows the log."""
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))
-    """The maximum size of a command. A larger command is rejected before it is proposed."""
+    """The maximum size of a command. A larger one raises ``CommandTooLarge``. Must be below ``batch_bytes_max``."""
     wait_for_commit_s_max: float = attrs.field(default=0.01, validator=ge(0.0))
     """A follower writes its log on the event loop's thread while commits take less than this, and on a separate thread
     otherwise. With 0 it always uses the separate thread.
@@ -241,7 +250,7 @@ class ReplicaConfig:
         state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
         insecure: Allow listening on a non-loopback address without TLS. Any host that can connect gets full control.
         access: The roles of each client identity, such as ``{"client/shop-*": ("read", "write")}``. If it is empty,
-            ``authorization.USUAL_RULES`` applies.
+            every client may read and write, and ``client/admin`` and clients without TLS have all roles.
         paxos, sessions: Settings that must be the same on all members of a cluster.
         log, transport, tls, node, admin: Settings that may differ between nodes.
 

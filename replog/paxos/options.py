@@ -38,7 +38,10 @@ class PaxosOptions:
     for snapshot chunks back off exponentially from this value.
     """
     disk_stall_s: float = attrs.field(default=1.0, validator=gt(0.0))
-    """A log write pending for this long makes a leader transfer leadership and keeps a follower from taking over."""
+    """A log write pending for this long makes a leader transfer leadership and keeps a follower from taking over.
+
+    A leader that hears from no quorum steps down after the same time.
+    """
     clock_offset_max_s: float = attrs.field(default=5.0, validator=gt(0.0))
     """A node whose clock is further than this from the quorum's logs a warning and leads only if no other can."""
     apply_stall_rounds: int = attrs.field(default=30, validator=ge(1))
@@ -47,7 +50,7 @@ class PaxosOptions:
     window_slots: int = attrs.field(default=64, validator=ge(1))
     """The most slots that may be proposed but not yet chosen."""
     window_bytes: int = attrs.field(default=16 * 2**20, validator=ge(1))
-    """The most bytes that may be proposed but not yet chosen."""
+    """The most bytes that may be proposed but not yet chosen; at least ``batch_bytes_max``."""
     undurable_slots_max: int = attrs.field(default=1, validator=ge(1))
     """The most proposed slots that may wait for the leader's own fsync. The next batch grows in the meantime."""
     hold_s: float = attrs.field(default=0.001, validator=ge(0.0))
@@ -63,7 +66,7 @@ class PaxosOptions:
     peer_in_flight_bytes_max: int = attrs.field(default=8 * 2**20, validator=ge(1))
     """The most bytes of unacknowledged Accepts per peer. A peer that falls further behind catches up from the log."""
     accept_ahead_slots_max: int = attrs.field(default=256, validator=ge(1))
-    """How many slots beyond its own commit position an acceptor accepts."""
+    """How many slots beyond its own commit position an acceptor accepts; at least ``window_slots``."""
     piece_bytes_max: int = attrs.field(default=2**20, validator=ge(1))
     """The most bytes of values in one Promise or catch-up message. A single larger value is sent alone."""
     piece_slots_max: int = attrs.field(default=1024, validator=ge(1))

@@ -1,4 +1,4 @@
-"""Generate the documentation tables that come from the code: packages, client connection states and metrics.
+"""Generate the documentation tables that come from the code: packages and client connection states.
 
     python -m tests.repository.doc_tables --write          # make map
 
@@ -8,21 +8,17 @@ The row of a package is the first sentence of its docstring.
 from __future__ import annotations
 
 import ast
-import operator
 import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
 from replog.client.core.connection_state import TRANSITIONS, Event, State
-from replog.node.monitoring.metrics import METRICS
 
 from .imports import ROOT, files, module_of
 
 PAGE = ROOT / "docs/ARCHITECTURE.md"
 PACKAGES_HEAD = "| package | purpose |\n|---|---|\n"
-METRICS_PAGE = ROOT / "docs/METRICS.md"
-METRICS_HEAD = "| metric | type | unit | meaning |\n|---|---|---|---|\n"
 CONNECTION_HEAD = f"| what happens | {' | '.join(f'`{state.name}`' for state in State)} |\n|---{'|---' * len(State)}|\n"
 _FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
 
@@ -52,18 +48,8 @@ def connection_table() -> str:
     return CONNECTION_HEAD + "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def metrics_table() -> str:
-    """Return one row for each metric of a node."""
-    rows = [
-        f"| `{metric.name}{{{metric.label}}}` | " if metric.label else f"| `{metric.name}` | " for metric in METRICS
-    ]
-    details = [f"{metric.kind} | {metric.unit or '-'} | {_cell(metric.meaning)} |\n" for metric in METRICS]
-    return METRICS_HEAD + "".join(map(operator.add, rows, details))
-
-
 PAGES: dict[Path, dict[str, Callable[[], str]]] = {
     PAGE: {PACKAGES_HEAD: packages_table, CONNECTION_HEAD: connection_table},
-    METRICS_PAGE: {METRICS_HEAD: metrics_table},
 }
 """The generated tables of each page, keyed by their header rows."""
 

@@ -13,7 +13,7 @@ from tests.verification.mutants.catalogue import MUTANTS
 from .imports import ROOT, files
 from .test_layers import LAYERS
 
-PAGES = ("CONTRIBUTING.md", "docs/PITFALLS.md", "docs/DEBUGGING.md", "docs/GLOSSARY.md")
+PAGES = ("CONTRIBUTING.md", "docs/reference/glossary.md")
 FILE = re.compile(r"`((?:replog|tests|bench|shop_sm|docs)/[\w/.]+)(?:::(\w+))?`")
 LINK = re.compile(r"\]\(([\w/.]+)\)")
 PITFALL = re.compile(r"^\| (\d+) \|(.*)\|$", re.MULTILINE)

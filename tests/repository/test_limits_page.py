@@ -1,4 +1,4 @@
-"""docs/LIMITS.md: every number on it is the code's, and each limit that is said to be enforced is."""
+"""docs/reference/limits.md: every number on it is the code's, and each limit that is said to be enforced is."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MA
 
 from .imports import ROOT
 
-PAGE = (ROOT / "docs/LIMITS.md").read_text()
+PAGE = (ROOT / "docs/reference/limits.md").read_text()
 CONFIG = ReplicaConfig(data_dir="x", members={"n1": "127.0.0.1:7101"})
 CLIENT = replog.ClientOptions()
 

@@ -79,7 +79,9 @@ class TlsOptions:
     ca: str = attrs.field(default="", converter=_as_text, validator=_text)
     """The path of the trusted CA certificates. During a CA rotation, the file holds both the old and the new one."""
     mode: str = attrs.field(validator=_mode)
-    """``required``, ``off``, or ``accept-both`` while migrating a cluster to or from TLS."""
+    """``required``, ``off``, or ``accept-both`` while migrating a cluster to or from TLS. The default is ``required``
+    if the files are given, and ``off`` otherwise.
+    """
 
     @mode.default
     def _mode_by_files(self) -> str:

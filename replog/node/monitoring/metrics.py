@@ -1,7 +1,7 @@
 """The table of a node's metrics: the name, help text and source of each.
 
-Both ``/metrics`` and ``docs/METRICS.md`` are generated from this table. It only reads counters that other modules
-maintain, so a scrape takes the same time for any number of sessions, keys and slots.
+Both ``/metrics`` and ``docs/reference/metrics.md`` are generated from this table. It only reads counters that other
+modules maintain, so a scrape takes the same time for any number of sessions, keys and slots.
 """
 
 from __future__ import annotations
@@ -410,7 +410,7 @@ METRICS: Final = (
     ),
     Metric(
         "replog_events_total",
-        "Log events at level `info` and above, by event name. OPERATING.md describes each event.",
+        "Log events at level `info` and above, by event name.",
         lambda look: dict.fromkeys(WATCHED_EVENTS, 0) | look.events,
         "event",
     ),
@@ -454,4 +454,4 @@ METRICS: Final = (
     ),
     Metric("process_resident_memory_bytes", "Resident memory size of the process.", _resident_bytes),
 )
-"""All metrics, in the order of ``docs/METRICS.md``."""
+"""All metrics, in the order of ``docs/reference/metrics.md``."""

@@ -1,6 +1,6 @@
 """Does what a page tells to do, block by block, in one folder; says where it goes another way.
 
-    python -m tests.repository.pages.lesson docs/TUTORIAL.md FOLDER
+    python -m tests.repository.pages.lesson docs/tutorial.md FOLDER
 
 A block is one of these, and nothing else:
 

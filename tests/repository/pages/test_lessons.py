@@ -1,4 +1,4 @@
-"""docs/TUTORIAL.md and docs/COOKBOOK.md: every block runs as it stands, in a network of its own where that may be."""
+"""Every code block of the tutorial and the guides runs as written, in a network namespace if one is available."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.repository.imports import ROOT
 
 from .lesson import Block, blocks, commands, is_as_told, missing_packages
 
-LESSONS = ("docs/TUTORIAL.md", "docs/COOKBOOK.md")
+LESSONS = ("docs/tutorial.md", "docs/guide/recipes.md")
 APART = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 """The pages name ports that another cluster of this machine may have."""
 

@@ -1,0 +1,146 @@
+"""The API reference, from the signatures and docstrings of the public modules."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import inspect
+import textwrap
+from collections import defaultdict
+from collections.abc import Iterator
+from types import ModuleType
+from typing import Any
+
+from replog.client import ClientOptions
+from replog.config import TABLES
+from tests.repository.test_layers import PUBLIC
+
+from .markdown import anchor, attribute_docstrings, from_docstring, line, table
+from .settings import SECTIONS
+
+TOPICS = {
+    "State machines": ("replog.state_machine",),
+    "Clients": ("replog.client", "replog.wire"),
+    "Replicas": ("replog.embedding", "replog.config", "replog.node", "replog.storage", "replog.net"),
+    "Local clusters": ("replog.local_cluster",),
+    "Exceptions": ("replog.errors",),
+}
+"""The section for a name of ``replog``, by the module that defines it. Any other name is listed under "Other"."""
+
+NOT_EXPANDED = {"replog", "replog.cli_kit", "replog.command_start"}
+"""Public modules without a section of their own."""
+
+WIDTH = 88
+
+
+def _exported(module: ModuleType) -> list[str]:
+    """Return ``__all__``, or else the public classes and functions that the module defines."""
+    if hasattr(module, "__all__"):
+        return sorted(name for name in module.__all__ if not name.startswith("_"))
+    return sorted(
+        name
+        for name, thing in vars(module).items()
+        if not name.startswith("_") and callable(thing) and getattr(thing, "__module__", "") == module.__name__
+    )
+
+
+def sections() -> dict[str, dict[str, Any]]:
+    """Return the documented objects by section and qualified name."""
+    found: dict[str, dict[str, Any]] = defaultdict(dict, {topic: {} for topic in TOPICS})
+    package = importlib.import_module("replog")
+    for name in _exported(package):
+        thing = getattr(package, name)
+        home = getattr(thing, "__module__", "")
+        topic = next((topic for topic, homes in TOPICS.items() if home.startswith(homes)), "Other")
+        found[topic][f"replog.{name}"] = thing
+    listed = {id(thing) for things in found.values() for thing in things.values()}
+    for module in map(importlib.import_module, sorted(PUBLIC - NOT_EXPANDED)):
+        if not any(module.__name__ in homes for homes in TOPICS.values()):
+            for name in _exported(module):
+                if id(getattr(module, name)) not in listed:
+                    found[f"Module {module.__name__}"][f"{module.__name__}.{name}"] = getattr(module, name)
+    return found
+
+
+def _signature(function: Any, name: str) -> str:
+    """Return the signature as the source has it, without ``self``."""
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(inspect.unwrap(function)))).body
+    assert isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef)
+    arguments = definition.args
+    arguments.args = [argument for argument in arguments.args if argument.arg not in ("self", "cls")]
+    arguments.posonlyargs = [argument for argument in arguments.posonlyargs if argument.arg not in ("self", "cls")]
+    parameters = list(_parameters(arguments))
+    start = "async def" if isinstance(definition, ast.AsyncFunctionDef) else "def"
+    result = f" -> {ast.unparse(definition.returns)}" if definition.returns else ""
+    decorators = [f"@{text}\n" for text in map(ast.unparse, definition.decorator_list) if "contextmanager" in text]
+    short = f"{start} {name}({', '.join(parameters)}){result}"
+    long = f"{start} {name}(\n{''.join(f'    {parameter},{chr(10)}' for parameter in parameters)}){result}"
+    return f"```python\n{''.join(decorators)}{short if len(short) <= WIDTH else long}\n```\n\n"
+
+
+def _parameters(arguments: ast.arguments) -> Iterator[str]:
+    def shown(argument: ast.arg, default: ast.expr | None) -> str:
+        return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+
+    positional = arguments.posonlyargs + arguments.args
+    defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
+    yield from map(shown, positional, defaults)
+    if arguments.vararg or arguments.kwonlyargs:
+        yield "*" + (ast.unparse(arguments.vararg) if arguments.vararg else "")
+    yield from map(shown, arguments.kwonlyargs, arguments.kw_defaults)
+    if arguments.kwarg:
+        yield f"**{ast.unparse(arguments.kwarg)}"
+
+
+def _class(kind: type, name: str, documented: set[int]) -> str:
+    """Describe a class, including what it inherits from classes that have no entry of their own."""
+    owners = [kind] + [
+        base for base in kind.__mro__[1:] if base.__module__.startswith("replog") and id(base) not in documented
+    ]
+    members = {key: member for owner in owners[::-1] for key, member in vars(owner).items() if key[0] != "_"}
+    bases = [base.__name__ for base in kind.__bases__ if id(base) in documented or base is Exception]
+    text = f"```python\nclass {name}{f'({chr(44).join(bases)})' if bases else ''}\n```\n\n"
+    if kind is ClientOptions or kind in TABLES.values():
+        (heading,) = (heading for heading, other in SECTIONS.items() if other is kind)
+        return (
+            f"{text}{from_docstring(kind.__doc__ or '')}[Settings](settings.md#{anchor(heading)}) lists the fields.\n\n"
+        )
+    attributes = {key: doc for owner in owners[::-1] for key, doc in attribute_docstrings(owner).items()}
+    attributes |= {
+        key: value.__doc__ for key, value in members.items() if isinstance(value, property) and value.__doc__
+    }
+    text += from_docstring(kind.__doc__ or "", attributes.items())
+    for key, member in members.items():
+        function = getattr(member, "__func__", member)
+        if inspect.isfunction(function) and function.__doc__:
+            text += f"#### {name.removeprefix('replog.')}.{key}\n\n"
+            text += _signature(function, key) + from_docstring(function.__doc__)
+    return text
+
+
+def _entry(name: str, thing: Any, things: dict[str, Any]) -> str:
+    module, _, short = name.rpartition(".")
+    original = f"{module}.{getattr(thing, '__name__', short)}"
+    if original != name and things.get(original) is thing:
+        return f"An alias of [`{original}`](#{anchor(original)}).\n\n"
+    if hasattr(thing, "__supertype__"):
+        return f"A distinct type for `{thing.__supertype__.__name__}` values (`typing.NewType`).\n\n"
+    if inspect.isclass(thing):
+        return _class(thing, name, set(map(id, things.values())))
+    if inspect.isfunction(thing):
+        return _signature(thing, name) + from_docstring(thing.__doc__ or "")
+    return f"An instance of `{type(thing).__name__}`.\n\n"
+
+
+def render() -> str:
+    summaries = [
+        (f"`{name}`", line((importlib.import_module(name).__doc__ or "").partition("\n\n")[0]))
+        for name in sorted(PUBLIC)
+    ]
+    text = f"## Public modules\n\n{table(('Module', 'Purpose'), summaries)}\n"
+    everything = {name: thing for things in sections().values() for name, thing in things.items()}
+    for topic, things in sections().items():
+        links = ", ".join(f"[`{name.rpartition('.')[2]}`](#{anchor(name)})" for name in things)
+        text += f"## {topic}\n\n{links}\n\n"
+        text += "".join(f"### {name}\n\n{_entry(name, thing, everything)}" for name, thing in things.items())
+    return text

@@ -1,0 +1,56 @@
+"""The tables of settings, from the fields and docstrings of the options classes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from replog.client import ClientOptions
+from replog.config import TABLES, ReplicaConfig
+
+from .markdown import attribute_docstrings, items, line, split_sections, table
+
+SECTIONS: dict[str, type] = {
+    "Top-level keys": ReplicaConfig,
+    **{f"`[{name}]`": kind for name, kind in TABLES.items()},
+    "Client options": ClientOptions,
+}
+
+
+def shown(default: object) -> str:
+    """Format a default value for a reader."""
+    match default:
+        case attrs.NOTHING:
+            return "required"
+        case attrs.Factory(takes_self=True):
+            return "see text"
+        case attrs.Factory():
+            return shown(default.factory())
+        case bool():
+            return str(default).lower()
+        case int():
+            return f"{default:,}"
+        case float():
+            return f"{default:g}"
+    return str(default) if default else "none"
+
+
+def rows(kind: type) -> Iterator[tuple[str, str, str]]:
+    """Yield the key, default and meaning of each setting. The meaning is empty if the field has no docstring."""
+    _, sections = split_sections(kind.__doc__ or "")
+    meanings = dict(items(sections.get("Args", "")) + items(sections.get("Attributes", "")))
+    meanings |= attribute_docstrings(kind)
+    for field in attrs.fields(kind):
+        if kind is not ReplicaConfig or field.name not in TABLES:
+            is_whole_mib = "bytes" in field.name and type(field.default) is int and field.default % 2**20 == 0
+            default = f"{field.default // 2**20:,} MiB" if is_whole_mib and field.default else shown(field.default)
+            yield f"`{field.name}`", default, line(meanings.get(field.name, ""))
+
+
+def render() -> str:
+    return "\n".join(
+        f"## {heading}\n\n{line(split_sections(kind.__doc__ or '')[0])}\n\n"
+        + table(("Key", "Default", "Meaning"), rows(kind))
+        for heading, kind in SECTIONS.items()
+    )

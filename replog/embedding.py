@@ -168,7 +168,7 @@ def check_arguments(config: object, machine: object) -> None:
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError(
             "a replica must run under trio. In an asyncio program, run it in its own thread or as a process "
-            '(replog serve), and use it with replog.connect: docs/COOKBOOK.md, "A replica beside asyncio".'
+            "(replog serve), and use it with replog.connect: docs/guide/embedding.md has an example."
         )
 
 
@@ -400,8 +400,8 @@ async def open_replica(
     If the replica fails, the block is cancelled and the replica's exception is raised.
 
     A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
-    or call ``os._exit`` without returning to the event loop. docs/EMBEDDING.md lists the other rules for the embedding
-    program.
+    or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
+    embedding program.
 
     Args:
         config: The replica's settings. Its ``data_dir`` must be formatted by ``format_directory`` or ``replog init``.

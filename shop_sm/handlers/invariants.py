@@ -8,7 +8,7 @@ balance. ``audit_page`` scans a running replica one page at a time and merges al
 amount with the checksum of the account's name, so a page returns only a few numbers, and errors in different accounts
 do not cancel out. The sums are meaningful only if all pages were read from the same state.
 
-The rule numbers (S1, S2, ...) match those in ``docs/SHOP.md``.
+The rule numbers (S1, S2, ...) match those in ``shop_sm/README.md``.
 """
 
 from __future__ import annotations

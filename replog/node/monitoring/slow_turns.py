@@ -1,7 +1,7 @@
 """Warn about slow event-loop iterations, during which the node reads and answers nothing.
 
 An iteration is limited to ``turn_s_max`` seconds, but a single command or query cannot be interrupted. If one outlasts
-the election timeout, the other nodes elect a new leader (``docs/LIMITS.md``).
+the election timeout, the other nodes elect a new leader (``docs/reference/limits.md``).
 """
 
 from __future__ import annotations

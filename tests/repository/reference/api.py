@@ -99,7 +99,7 @@ def _class(kind: type, name: str, documented: set[int]) -> str:
     ]
     members = {key: member for owner in owners[::-1] for key, member in vars(owner).items() if key[0] != "_"}
     bases = [base.__name__ for base in kind.__bases__ if id(base) in documented or base is Exception]
-    text = f"```python\nclass {name}{f'({chr(44).join(bases)})' if bases else ''}\n```\n\n"
+    text = f"```python\nclass {name.rpartition('.')[2]}{f'({chr(44).join(bases)})' if bases else ''}\n```\n\n"
     if kind is ClientOptions or kind in TABLES.values():
         (heading,) = (heading for heading, other in SECTIONS.items() if other is kind)
         return (
@@ -128,7 +128,7 @@ def _entry(name: str, thing: Any, things: dict[str, Any]) -> str:
     if inspect.isclass(thing):
         return _class(thing, name, set(map(id, things.values())))
     if inspect.isfunction(thing):
-        return _signature(thing, name) + from_docstring(thing.__doc__ or "")
+        return _signature(thing, short) + from_docstring(thing.__doc__ or "")
     return f"An instance of `{type(thing).__name__}`.\n\n"
 
 

@@ -1,6 +1,6 @@
 """Benchmark the shop's CPU cost: ``python -m tests.unit.shop_sm.cost [--products N] [--orders N] [--store lmdb]``.
 
-This is not a test, because tests never assert on timing. The results are in docs/SHOP.md. Commands run through the real
+This is not a test, because tests never assert on timing. Commands run through the real
 Applier in slots of 64, as in a replica. With ``--store lmdb`` the benchmark uses a real data directory: it writes the
 log, and a thread syncs the state every 250 ms. It then times how long a real replica takes to become leader on that
 directory, after a clean start and after a kill under load. Apply times count only the applying thread.

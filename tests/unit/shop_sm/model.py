@@ -1,7 +1,7 @@
 """A reference model of the shop in plain Python dictionaries, without keys, records, indexes or encoding.
 
-It follows the rules in ``docs/SHOP.md`` and shares only the command and result classes with ``shop_sm``, so that shared
-code cannot give both the same bug.
+It follows the rules in ``shop_sm/README.md`` and shares only the command and result classes with ``shop_sm``, so that
+shared code cannot give both the same bug.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The measuring of costs measures: it runs to its end and leaves nothing out. What it finds is in docs/SHOP.md."""
+"""The shop's cost benchmark runs to completion and covers every command."""
 
 from __future__ import annotations
 

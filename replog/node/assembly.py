@@ -70,6 +70,7 @@ def assemble_driver(
             checksum=crc32c.crc32c,
             now_s=origin.now_s,
             time_ms=origin.time_ms,
+            priority=origin.options.leader_priority,
         ),
         now_s=origin.now_s,
         **(dependencies if recorder is None else recorder.wrap(origin.node, dependencies)),

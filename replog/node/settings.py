@@ -140,6 +140,10 @@ class NodeOptions:
     """The rate limit for request bytes per second, applied like ``tenant_commands_per_s_max``; 0 means no limit."""
     idle_timeout_s: float = attrs.field(default=600.0, validator=gt(0.0))
     """A client that has sent nothing for this long is disconnected."""
+    leader_priority: int = attrs.field(default=0, validator=ge(0))
+    """This node's preference as the leader. Leadership moves to the healthy voter with the highest
+    priority. A node with a lower priority still leads while no such voter is available.
+    """
 
 
 def _check_admin_address(_options: object, _attribute: object, address: str | None) -> None:

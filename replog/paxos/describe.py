@@ -22,6 +22,8 @@ from .messages import (
     Nack,
     Prepare,
     Promise,
+    ReadIndexReply,
+    ReadIndexRequest,
     Removed,
     SnapshotChunk,
     TransferLeadership,
@@ -75,6 +77,10 @@ def _body(message: Message) -> str:
             return f"{message.ballot}"
         case Removed():
             return "and may end"
+        case ReadIndexRequest():
+            return f"request {message.request}"
+        case ReadIndexReply():
+            return f"request {message.request}: {message.ballot} slot {message.slot}"
         case _:
             assert_never(message)
 
@@ -86,6 +92,7 @@ def _reply(message: HeartbeatReply) -> str:
     words += [] if message.is_voting else ["not voting"]
     words += ["full"] if message.is_full else []
     words += ["abstaining"] if message.is_abstaining else []
+    words += [f"priority {message.priority}"] if message.priority else []
     return f"{', '.join(words)}, chosen through {message.chosen_through}, accepted through {message.accepted_through}"
 
 

@@ -64,6 +64,8 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         time_ms: The node's wall clock in Unix milliseconds; 0 from a release that does not send it (P11).
         is_abstaining: Whether the node distrusts its own disk, and so would not vote even as a voter (P9, M10).
         is_slow: Whether the node's disk is too slow for it to replace a leader with a stalled disk.
+        priority: The node's leader priority, or 0 while it does not reach a quorum.
+        serves_read_index: Whether the node's release understands ``ReadIndexRequest``.
     """
 
     round: Count
@@ -82,6 +84,8 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     time_ms: int = 0
     is_abstaining: bool = False
     is_slow: bool = False
+    priority: Count = 0
+    serves_read_index: bool = False
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
@@ -208,6 +212,20 @@ class Removed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
     """Tells a removed node that the cluster no longer needs it, so that it may exit (M7, M9)."""
 
 
+class ReadIndexRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=17):
+    """A follower asks the leader for a read index. A node that does not lead sends no reply."""
+
+    request: Count
+
+
+class ReadIndexReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18):
+    """The read index for ``request``: the leader's commit position at ``ballot``, which a quorum has confirmed."""
+
+    request: Count
+    ballot: Ballot
+    slot: Slot
+
+
 Message = (
     Heartbeat
     | HeartbeatReply
@@ -225,6 +243,8 @@ Message = (
     | SnapshotChunk
     | TransferLeadership
     | Removed
+    | ReadIndexRequest
+    | ReadIndexReply
 )
 
 

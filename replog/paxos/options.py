@@ -46,6 +46,10 @@ class PaxosOptions:
     """A node whose clock is further than this from the quorum's logs a warning and leads only if no other can."""
     apply_stall_rounds: int = attrs.field(default=30, validator=ge(1))
     """Heartbeat rounds without applying any waiting slot before a leader transfers leadership to a healthy node."""
+    priority_wait_rounds: int = attrs.field(default=30, validator=ge(1))
+    """Heartbeat rounds for which a node with a higher ``leader_priority`` must be healthy and up to date before the
+    leader transfers leadership to it. The wait doubles with each recent transfer, up to 64 times this value.
+    """
 
     window_slots: int = attrs.field(default=64, validator=ge(1))
     """The most slots that may be proposed but not yet chosen."""

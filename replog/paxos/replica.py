@@ -24,6 +24,7 @@ from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChu
 from .leader.election import Election
 from .leader.fitness import Fitness
 from .leader.leadership import Leadership
+from .leader.priority import PreferredLeader
 from .membership import Member, Membership
 from .messages import (
     Accept,
@@ -41,6 +42,8 @@ from .messages import (
     Nack,
     Prepare,
     Promise,
+    ReadIndexReply,
+    ReadIndexRequest,
     Removed,
     SnapshotChunk,
     TransferLeadership,
@@ -51,6 +54,7 @@ from .recovered_state import Recovered
 from .replication.acceptor import Acceptor
 from .replication.batcher import Batcher
 from .replication.divergence import Contradiction, Divergence
+from .replication.follower_reads import FollowerReads
 from .replication.learner import Learner
 from .replication.log_time import LogTime
 from .replication.proposer import Proposer, Role
@@ -93,6 +97,7 @@ class Replica:
         checksum: Callable[[bytes], int],
         now_s: float,
         time_ms: int,
+        priority: int = 0,
     ) -> None:
         self.node = node
         self.options = options
@@ -107,7 +112,8 @@ class Replica:
         self._catch_up = CatchUp(options, outbox, local_state, peers, checksum, random)
         self._responder = CatchUpResponder(options, outbox, local_state)
         self._reads = Reads(options, outbox, local_state)
-        self._election = Election(options, outbox, local_state, peers, random, now_s)
+        self._follower_reads = FollowerReads(options, outbox, peers, random)
+        self._election = Election(options, outbox, local_state, peers, random, now_s, priority)
         self.failure_detector = self._election.failure_detector
         self._divergence = Divergence(outbox, local_state, peers)
         self._log_time = LogTime(options, outbox, local_state, peers, now_s, time_ms)
@@ -124,6 +130,7 @@ class Replica:
             fitness=self._fitness,
             divergence=self._divergence,
             log_time=self._log_time,
+            preferred=PreferredLeader(options, peers, self._election),
         )
         self._members = MembershipChange(
             options,
@@ -181,6 +188,12 @@ class Replica:
                 self._acceptor.on_confirm(sender, message)
             case Confirmed():
                 self._reads.on_confirmed(sender, message)
+            case ReadIndexRequest():
+                if self.leader == self.node:
+                    self._reads.on_request(sender, message)
+            case ReadIndexReply():
+                self._follower_reads.on_reply(message)
+                self._on_leader_message(self._peers[sender], message.ballot, message.slot)
             case Heartbeat():
                 self._on_heartbeat(self._peers[sender], message)
             case HeartbeatReply():
@@ -246,7 +259,7 @@ class Replica:
             self._on_leader_message(self._peers[sender], message.ballot, message.chosen_through)
 
     def _on_leader_message(self, peer: Peer, ballot: Ballot, chosen_through: Slot) -> None:
-        """Process the ballot and commit position that a leader sends with each Accept and Heartbeat.
+        """Process the ballot and commit position that a leader sends with an Accept, Heartbeat or read index.
 
         The learner ignores a ballot above this node's promise. No slot was accepted here at that ballot (P6), and its
         position would replace that of the ballot that this node follows.
@@ -410,9 +423,13 @@ class Replica:
                 self._proposer.fill_window(self._log_time.next_stamp_ms())
             if self._reads.is_busy and not self._proposer.has_adopted_stop:  # M13
                 self._reads.begin_round(
-                    max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot), self._now_s
+                    max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot),
+                    self._now_s,
+                    is_chosen=self._proposer.is_settled,
                 )
         self._settle()
+        if self._follower_reads.is_busy:
+            self._follower_reads.step(self.leader, self._now_s)
         is_behind = self._catch_up.is_behind
         if is_behind:
             self._catch_up.ask(self._now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
@@ -501,6 +518,16 @@ class Replica:
         if not self._proposer.is_leading or self._proposer.is_stopped:  # M5
             return Refusal.NOT_LEADER
         return self._reads.read(read_id)
+
+    def read_on_follower(self, read_id: int) -> Refusal | None:
+        """Start a linearizable read on a node that does not lead. The result is reported as for ``read``.
+
+        A witness refuses, and so does a node that is too far behind to answer soon.
+        """
+        lag_slots = self._catch_up.goal - self._local_state.applied_through
+        if self._local_state.is_witness or lag_slots > self.options.accept_ahead_slots_max:
+            return Refusal.NOT_LEADER
+        return self._follower_reads.read(read_id)
 
     def transfer_leadership(self, target: NodeId | None) -> NoHandOver | None:
         """Transfer leadership to ``target`` (None: the most up-to-date voter), or return why that is refused."""
@@ -641,6 +668,17 @@ class Replica:
         return self._proposer.barrier_slot if self._proposer.is_settled else None
 
     @property
+    def fence(self) -> Slot:
+        """The fencing token of this node's current term as the leader, or 0 if it has no term.
+
+        A term begins once the leader has applied its first entry, and the token is that entry's slot. A leader with a
+        higher ballot finds the slot in use, so its token is larger (P4).
+        """
+        slot = self.established_at
+        is_in_term = slot is not None and self.leader == self.node and self._local_state.applied_through >= slot
+        return self._proposer.barrier_slot if is_in_term else BEFORE_LOG
+
+    @property
     def promise(self) -> Ballot:
         return self._acceptor.promise
 
@@ -704,7 +742,7 @@ class Replica:
     def sizes(self) -> list[Size]:
         """Return the size and limit of each in-memory collection. The limits depend only on the options."""
         roles = (self._acceptor, self._proposer.inflight, self._waiting, self._learner, self._catch_up, self._reads)
-        return [size for role in roles for size in role.sizes()]
+        return [size for role in (*roles, self._follower_reads) for size in role.sizes()]
 
     def _check_between_inputs(self) -> None:
         """Check the invariants between the events of a driver iteration. ``take_effects`` checks after the last."""

@@ -26,6 +26,8 @@ from replog.paxos.messages import (
     Nack,
     Prepare,
     Promise,
+    ReadIndexReply,
+    ReadIndexRequest,
     Removed,
     SnapshotChunk,
     TransferLeadership,
@@ -144,6 +146,8 @@ def _ballot_of(message: Message) -> Ballot:
             Accept() | Accepted() | Heartbeat() | Confirm() | Confirmed() | Prepare() | Promise() | TransferLeadership()
         ):
             return message.ballot
+        case ReadIndexReply():
+            return message.ballot
         case _:
             return BALLOT_ZERO
 
@@ -158,7 +162,7 @@ def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
             return message.ballot == BALLOT_ZERO or _is_own_ballot(sender, message.ballot, round_max)
         case HeartbeatReply():
             return message.promise.round <= round_max and 0 <= message.time_ms < TIME_MS_MAX
-        case Confirm() | TransferLeadership():
+        case Confirm() | TransferLeadership() | ReadIndexReply():
             return _is_own_ballot(sender, message.ballot, round_max)
         case Confirmed():
             return message.ballot.round <= round_max
@@ -175,7 +179,7 @@ def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
             return all(record.slot > BEFORE_LOG for record in message.slots)
         case SnapshotChunk():
             return len(message.snapshot) > 0
-        case BelowFloor() | FetchSnapshot() | Removed():
+        case BelowFloor() | FetchSnapshot() | Removed() | ReadIndexRequest():
             return True
         case _:
             assert_never(message)

@@ -49,7 +49,10 @@ class Election:
         peers: Peers,
         random: random_module.Random,
         now_s: float,
+        priority: int = 0,
     ) -> None:
+        self.priority = priority
+        """This node's leader priority (see ``priority``)."""
         self._options = options
         self._outbox = outbox
         self._local_state = local_state
@@ -322,9 +325,19 @@ class Election:
         able = [node for node in replies if self.is_able(node) and self._local_state.membership.is_voter(node)]
         return max(able, key=lambda node: self._rank(node, replies[node].accepted_through, is_able=True), default=None)
 
-    def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, NodeId]:
-        """Return the sort key that picks the next leader: healthy, then correct clock, then longest log."""
-        return (is_able, node not in self.astray, accepted_through, node)
+    def _rank(self, node: NodeId, accepted_through: Slot, *, is_able: bool) -> tuple[bool, bool, Slot, int, NodeId]:
+        """Return the sort key that picks the next leader: healthy, correct clock, longest log, highest priority."""
+        reply = self._peers[node].reply if node in self._peers else None
+        priority = self.priority if reply is None else reply.priority
+        return (is_able, node not in self.astray, accepted_through, priority, node)
+
+    @property
+    def reported_priority(self) -> int:
+        """The priority to report to peers. It is 0 while this node reaches no quorum, and so could not lead."""
+        if not self.priority:
+            return 0
+        voting = [node for node, reply in self._fresh_replies().items() if reply.is_voting]
+        return self.priority if self._is_quorum(voting) else 0
 
     def is_reachable(self, node: NodeId) -> bool:
         return node in self._fresh_replies()

@@ -23,6 +23,7 @@ from replog.paxos.values import stamp_of
 
 from .election import Election
 from .fitness import Fitness
+from .priority import PreferredLeader
 
 _CLOCK_ROUNDS = 600
 """A leader with a wrong clock tries to transfer leadership at most once in this many rounds."""
@@ -44,6 +45,7 @@ class Leadership:
         fitness: Fitness,
         divergence: Divergence,
         log_time: LogTime,
+        preferred: PreferredLeader,
     ) -> None:
         self._options = options
         self._outbox = outbox
@@ -55,6 +57,7 @@ class Leadership:
         self._fitness = fitness
         self._divergence = divergence
         self._log_time = log_time
+        self._preferred = preferred
         self._clock_asked_at_s = float("-inf")
         self._reported_leader: NodeId | None = None
         self.ballots_begun = 0
@@ -116,6 +119,7 @@ class Leadership:
             self._election.on_abandoned()
         self.transfer_if_unfit()
         self._watch_clock(now_s)
+        self._transfer_to_preferred()
         is_leading = self._proposer.is_leading
         chosen_through = self._proposer.inflight.chosen_through if is_leading else self._local_state.chosen_through
         self._election.begin_round(self._proposer.ballot if is_leading else BALLOT_ZERO, chosen_through, now_s)
@@ -155,6 +159,8 @@ class Leadership:
                 time_ms,
                 bool(self._local_state.abstain_reason),
                 self._fitness.disk_slowness > 1,
+                self._election.reported_priority,
+                serves_read_index=True,
             ),
         )
 
@@ -288,6 +294,14 @@ class Leadership:
         if successor is not None and successor not in self._log_time.astray and now_s >= due_s:
             self._clock_asked_at_s = now_s
             self.hand_over(successor)
+
+    def _transfer_to_preferred(self) -> None:
+        """Transfer leadership to a voter with a higher priority, once that voter has proved stable."""
+        proposer = self._proposer
+        if proposer.is_settled and not proposer.stop_slot:
+            successor = self._preferred.end_round(proposer.ballot, proposer.inflight.chosen_through)
+            if successor is not None:
+                self.hand_over(successor)
 
     def hand_over(self, target: NodeId | None) -> NoHandOver | None:
         """Ask ``target`` (None: the most up-to-date voter) to take over. Return None, or the reason for refusing."""

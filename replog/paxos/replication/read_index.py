@@ -6,6 +6,9 @@ phase 1 by then.
 
 All waiting reads share one confirmation round. A round's reads are fixed when it starts, and its number is unique
 within the ballot, so a late reply can confirm only reads that began before its request was sent.
+
+A follower's request for a read index (``follower_reads``) joins a round like a local read. It waits until the leader's
+first entry is chosen, so that the follower never waits for a slot that may stay empty.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from collections.abc import Collection
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
-from replog.paxos.messages import Confirm, Confirmed
+from replog.paxos.messages import Confirm, Confirmed, ReadIndexReply, ReadIndexRequest
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
@@ -31,26 +34,29 @@ class Reads:
         self._round = 0
         self._waiting: list[int] = []
         self._asked: list[int] = []
+        self._followers_waiting: dict[NodeId, int] = {}
+        """The latest request number of each follower that waits for the next round."""
+        self._followers_asked: dict[NodeId, int] = {}
+        self._is_asking = False
         self._asked_at_s = 0.0
         self._slot = BEFORE_LOG
         self._votes: set[NodeId] = set()
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._asked)
+        return self._is_asking
 
     @property
     def is_busy(self) -> bool:
         """Whether any read is queued or waiting for its confirmation."""
-        return bool(self._asked or self._waiting)
+        return bool(self._is_asking or self._waiting or self._followers_waiting)
 
     def sizes(self) -> list[Size]:
         return [Size("reads", len(self._waiting) + len(self._asked), self._options.reads_waiting_max)]
 
     def begin_ballot(self, ballot: Ballot) -> None:
         assert ballot > self._ballot, (ballot, self._ballot)
-        assert not self._waiting, len(self._waiting)
-        assert not self._asked, len(self._asked)
+        assert not self.is_busy, (self._waiting, self._asked)
         self._ballot = ballot
         self._round = 0
         self._slot = BEFORE_LOG  # an earlier ballot's barrier may have been above this one's
@@ -61,13 +67,20 @@ class Reads:
         self._waiting.append(read_id)
         return None
 
-    def begin_round(self, chosen_through: Slot, now_s: float) -> None:
+    def on_request(self, follower: NodeId, message: ReadIndexRequest) -> None:
+        self._followers_waiting[follower] = message.request
+
+    def begin_round(self, chosen_through: Slot, now_s: float, *, is_chosen: bool = True) -> None:
         """Ask the voters to confirm this node's leadership for all queued reads, unless such a round is in flight.
 
-        ``chosen_through`` is the commit position that those reads must see.
+        ``chosen_through`` is the commit position that those reads must see. ``is_chosen`` is False if that slot is
+        still being proposed.
         """
-        if self._asked or not self._waiting:
+        if self._is_asking or not (self._waiting or (is_chosen and self._followers_waiting)):
             return
+        self._is_asking = True
+        if is_chosen:
+            self._followers_asked, self._followers_waiting = self._followers_waiting, {}
         self._asked, self._waiting = self._waiting, []
         self._asked_at_s = now_s
         assert chosen_through >= self._slot, (chosen_through, self._slot)  # P5: the read position never goes back
@@ -77,17 +90,20 @@ class Reads:
         self._ask(self._local_state.membership.voters)
 
     def on_confirmed(self, sender: NodeId, message: Confirmed) -> None:
-        if message.ballot != self._ballot or message.round != self._round or not self._asked:
+        if message.ballot != self._ballot or message.round != self._round or not self._is_asking:
             return
         if self._local_state.membership.is_voter(sender):
             self._votes.add(sender)
         if self._local_state.membership.is_quorum(self._votes):
-            self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))
-            self._asked = []
+            if self._asked:
+                self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))
+            for follower, request in self._followers_asked.items():
+                self._outbox.send(follower, ReadIndexReply(request, self._ballot, self._slot))
+            self._asked, self._followers_asked, self._is_asking = [], {}, False
 
     def resend(self, now_s: float) -> None:
         """Resend the current round's Confirm to the voters that have not replied in time."""
-        if self._asked and self._asked_at_s <= now_s - self._options.resend_interval_s:
+        if self._is_asking and self._asked_at_s <= now_s - self._options.resend_interval_s:
             self._asked_at_s = now_s
             self._ask([voter for voter in self._local_state.membership.voters if voter not in self._votes])
 
@@ -97,6 +113,7 @@ class Reads:
         self._outbox.reads_refused.extend(self._waiting)
         self._asked = []
         self._waiting = []
+        self._followers_asked, self._followers_waiting, self._is_asking = {}, {}, False
 
     def _ask(self, voters: Collection[NodeId]) -> None:
         for voter in voters:

@@ -24,6 +24,8 @@ from replog.paxos.messages import (
     Nack,
     Prepare,
     Promise,
+    ReadIndexReply,
+    ReadIndexRequest,
     Removed,
     SnapshotChunk,
     TransferLeadership,
@@ -58,6 +60,8 @@ TOLD: list[tuple[Message, str]] = [
     ),
     (TransferLeadership(B), "TransferLeadership 3.n1"),
     (Removed(), "Removed and may end"),
+    (ReadIndexRequest(8), "ReadIndexRequest request 8"),
+    (ReadIndexReply(8, B, Slot(6)), "ReadIndexReply request 8: 3.n1 slot 6"),
 ]
 
 

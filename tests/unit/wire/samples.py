@@ -23,6 +23,8 @@ from replog.paxos.messages import (
     Nack,
     Prepare,
     Promise,
+    ReadIndexReply,
+    ReadIndexRequest,
     Removed,
     SnapshotChunk,
     TransferLeadership,
@@ -91,6 +93,8 @@ PEER_MESSAGES: list[Message] = [
     SnapshotChunk(INCARNATION, Slot(6), 2**20, 0xCAFEF00D, True, b"data"),
     TransferLeadership(BALLOT),
     Removed(),
+    ReadIndexRequest(2**61),
+    ReadIndexReply(2**61, BALLOT, Slot(9)),
 ]
 
 CLIENT_MESSAGES: list[ClientMessage] = [

@@ -104,9 +104,8 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
                 msgspec.structs.replace(message, ballot=BALLOT_ZERO)
             ]
         if isinstance(message, HeartbeatReply | Promise):
-            later = {"time_ms": 0} | (
-                {"is_abstaining": False, "is_slow": False} if isinstance(message, HeartbeatReply) else {}
-            )
+            fields = msgspec.structs.fields(message)
+            later = {field.name: field.default for field in fields[message.__struct_fields__.index("time_ms") :]}
             older = msgspec.msgpack.decode(msgspec.msgpack.encode(message))[: -len(later)]
             (found,) = decode_payload(Kind.PEER, msgspec.msgpack.encode([older]), list)
             assert found == msgspec.structs.replace(message, **later)

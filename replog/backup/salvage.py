@@ -239,8 +239,9 @@ class _Logs:
         self._stack.close()
 
     def check_agreement(self) -> None:
-        """Raise ``Refused`` if the logs are from different clusters. A recreated cluster has the same id but another
-        log.
+        """Raise ``Refused`` if the surviving logs are from different clusters.
+
+        The cluster id cannot show this, because a cluster that was recreated under the same name has the same id.
         """
         begun = {remnant.genesis: remnant.path for remnant in self._remnants if remnant.genesis}
         _refuse_two(begun.values(), "did not begin with the same command")

@@ -92,7 +92,10 @@ def render(observation: ClusterObservation, *, width: int) -> Group:
     answers_ms = _answers_ms(observation)
 
     def column(heading: str, form: str, name: str, drop_order: int, *, of: str = "", per_s: bool = False) -> Column:
-        """Build a table column for the metric ``name``. It shows a dash for a node whose counter ``of`` is 0."""
+        """Build a table column for the activity metric ``name``, such as ``p99_ms``.
+
+        ``of`` names the count that the metric is computed from. A node for which that count is 0 shows a dash.
+        """
 
         def cell(member: Any, _report: Any) -> str:
             status = observation.statuses.get(member.node)

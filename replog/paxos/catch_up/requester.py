@@ -145,11 +145,15 @@ class CatchUp:
     # --- requesting slots ---
 
     def ask(self, now_s: float, *, holds_next: bool) -> None:
-        """Request missing or corrupt slots, or retry a request that has timed out.
+        """Request missing or corrupt slots from a peer, or retry a request that has timed out.
 
-        ``holds_next`` means that this node accepted the next slot at the leader's ballot and needs only the leader's
-        commit position. In that case, or if ``listen`` has already requested the slot for a node that does not vote,
-        the request is delayed by ``resend_interval_s``. A voter may be a candidate, so it never waits for a long poll.
+        The request is delayed by ``resend_interval_s`` if the slot will probably arrive without it, which is so in two
+        cases:
+
+        - ``holds_next`` is set: this node has accepted the next slot at the leader's ballot, and only waits to hear
+          that it is chosen.
+        - This node is a non-voter and already long-polls for the slot (``listen``). A voter never relies on a long
+          poll, because it may be a candidate that must catch up quickly.
         """
         assert self._request is None or self._transfer is None, (self._request, self._transfer)
         asked = self._request or self._transfer

@@ -31,7 +31,11 @@ class CatchUpResponder:
         """The peers that wait for a slot to be chosen. Some may have disconnected since."""
 
     def on_learn_request(self, peer: Peer, message: LearnRequest) -> None:
-        """Schedule a log read for the request, reply that the slots are compacted, or wait until they are chosen."""
+        """Handle a peer's request for chosen slots.
+
+        Slots in the log are scheduled for reading. If they are compacted, the peer is told so. If they are not chosen
+        yet, the request waits until they are.
+        """
         chosen_through, compacted_through = self._local_state.chosen_through, self._local_state.compacted_through
         if message.from_slot <= compacted_through:
             self._outbox.send(peer.node, BelowFloor(compacted_through, chosen_through))

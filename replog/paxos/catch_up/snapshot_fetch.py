@@ -57,7 +57,7 @@ class Transfer:
         return FetchSnapshot(self.snapshot, self.position)
 
     def on_no_answer(self) -> None:
-        """Record that a chunk request timed out, and double the timeout. Duplicate replies are no longer expected."""
+        """Record that a request for a snapshot chunk timed out, and double the timeout."""
         self.failures += 1
         self._late_count = 0
         self._wait_for(2 * self.wait_s)

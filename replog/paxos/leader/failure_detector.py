@@ -128,10 +128,10 @@ class FailureDetector:
         return is_coming and self._rounds <= rounds_max
 
     def has_supported_leader(self, promise: Ballot, round_heard: int) -> bool:
-        """Return whether a peer's own heartbeat in this round says that a quorum supports it as leader or candidate.
+        """Return whether a peer claimed in this heartbeat round to be a leader or candidate that a quorum supports.
 
-        If so, this node must not start an election. The peer's replies may be older than its heartbeats, because this
-        node's heartbeats can queue behind its Promise or behind client traffic.
+        If so, this node must not start an election. The claim is taken from the peer's own heartbeat, because the
+        peer's replies to this node's heartbeats can be delayed by other traffic.
         """
         return any(
             peer.follows_round == round_heard and peer.follows.node == peer.node and peer.follows >= promise

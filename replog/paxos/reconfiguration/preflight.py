@@ -155,11 +155,15 @@ class Preflight:
         return None
 
     def _check_retention(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
-        """Refuse a change after which a voting witness (log only) could not supply slots that a full voter lacks (W1).
+        """Refuse a membership change that could leave a lagging voter with no node to catch up from (W1).
 
-        A new witness has no slots from before it joined, and no witness has kept slots for a full replica that has just
-        become a voter. Peers retain their logs for a witness only from when the witness joined (W2). So a witness may
-        vote only once it has the log up to this leader's first entry, which comes after the witness joined.
+        A witness is a member that stores the log but no state, so it can help a lagging voter only with slots that it
+        still has. A change is refused in two cases:
+
+        - A new voting witness does not have the log up to this leader's first entry yet. Peers keep their logs for a
+          witness only from when it joined (W2), and that entry comes later.
+        - A voter with a state lacks slots that a voting witness does not have either, and one of the two is a new
+          voter.
         """
         witnesses = voters.intersection(member.node for member in described if member.is_witness)
         before = self._local_state.membership.voters

@@ -106,7 +106,10 @@ class Inflight:
             self._send_accept(peer, accept)
 
     def advance(self, sender: NodeId) -> None:
-        """Advance ``chosen_through`` over the consecutive slots that have a quorum after ``sender``'s vote."""
+        """Advance the commit position over the consecutive slots that now have a quorum of votes.
+
+        ``sender`` cast the latest vote, and is recorded as the node that completed the quorum.
+        """
         while (proposal := self.proposals.get(Slot(self.chosen_through + 1))) is not None:
             if not self._local_state.membership.is_quorum(proposal.votes):
                 return

@@ -90,9 +90,10 @@ class LogTime:
             self.on_clock(peer, time_ms)
 
     def on_promise(self, peer: Peer, time_ms: int, asked_at_s: float) -> None:
-        """Record the peer's wall clock from its Promise, unless that is stale or a heartbeat reply gave the clock.
+        """Record the wall clock reading ``time_ms`` from a peer's Promise message.
 
-        A heartbeat reply is more accurate, because it does not wait for an fsync.
+        The reading is ignored if the Promise was slow to arrive, or if a recent reading exists. Heartbeat replies give
+        more accurate readings, because they do not wait for an fsync.
         """
         if self._now_s - asked_at_s <= self._answer_max_s and not self.is_known(peer):
             self.on_clock(peer, time_ms)

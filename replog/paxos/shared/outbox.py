@@ -73,9 +73,9 @@ class Outbox:
         self.after_write.append(Outbound(target, message))
 
     def take_own(self) -> list[Message]:
-        """Remove and return this node's messages to itself that were queued to follow a log write.
+        """Remove and return the messages that this node addressed to itself for delivery after its earlier log writes.
 
-        If this event-loop iteration has a log write, the messages stay queued for its fsync and the result is empty.
+        If this event-loop iteration adds a log write, the messages must wait for that one too, and the result is empty.
         """
         if self.needs_write():
             return []

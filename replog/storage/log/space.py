@@ -238,8 +238,7 @@ class LogSpace:
         """Return whether the disk is full while an open read transaction stops LMDB from reusing free pages.
 
         A commit would then fail midway. Reaching the log's size limit (``bytes_max``) does not count as a full disk
-        here:
-        the file may exceed that limit while the reader is open.
+        here, because the file may exceed that limit while the reader is open.
         """
         if not self._is_refused and self._disk_bytes() >= need_bytes:
             return False

@@ -128,9 +128,9 @@ class Generation:
         self.pairs.update(changes)
 
     def whole(self) -> Changes:
-        """Return all buffered changes for a flush, including the deferred ones in ``late``.
+        """Return all buffered changes for a flush, including the lazily encoded metadata records in ``late``.
 
-        The deferred changes are computed once and kept, in case the flush is retried.
+        Those records are encoded only once and then kept, in case the flush is retried.
         """
         made = dict(self.late)
         self.late = made.items()

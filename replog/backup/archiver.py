@@ -159,7 +159,9 @@ class Archiver:
                     if entry.slot >= first:
                         self._add(entry)
                     elif entry.value != self._end[entry.slot]:
-                        raise ClusterReplaced(f"the running cluster has a different value at slot {entry.slot:,}")
+                        raise ClusterReplaced(
+                            f"the running cluster has a different value at slot {entry.slot:,} than the archive"
+                        )
                     self._is_same_log = self._is_same_log or entry.slot + 1 >= first
         except ClusterReplaced as error:
             if error.cluster:
@@ -168,7 +170,7 @@ class Archiver:
             raise self._other_log(str(error).removesuffix(".")) from error
         except Compacted as error:
             if has_received or not self._end:
-                raise self._gap(f"the log begins at slot {error.first_slot:,}") from error
+                raise self._gap(f"the cluster's log begins at slot {error.first_slot:,}") from error
             self._end = {}  # compacted meanwhile, so nothing is left to compare
             await self._read(client, first)
 
@@ -184,7 +186,9 @@ class Archiver:
             with suppress(ConfigError):  # certificates may be half copied right now
                 position = await ask_position(through, self._members, self._cluster_id)
             if position is not None and position < through:
-                raise self._other_log(f"the running cluster has not reached slot {through:,}")
+                raise self._other_log(
+                    f"the running cluster has not reached slot {through:,}, which is already archived"
+                )
             if position is not None and standstill.is_new(through, position):
                 self._on_trouble(
                     f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster is at "
@@ -228,7 +232,7 @@ class Archiver:
             self._last = last
             self._unsent = list(found[-1]) if self._words else []
             if last.facts.last_slot + 1 < log_begins:
-                raise self._gap(f"the log begins at slot {log_begins:,}")
+                raise self._gap(f"the cluster's log begins at slot {log_begins:,}")
         return Slot(max(log_begins, last.facts.last_slot + 1))
 
     def _gap(self, why: str) -> Refused:

@@ -60,7 +60,9 @@ def owner_of(directory: Path, endpoints: Sequence[str], statuses: Mapping[str, N
         raise Refused(f"the identity file of {directory} is corrupt; run: replog verify {quote(str(directory))}")
     name = node_name(identity.node)
     if named not in ("", name):
-        raise Refused(f"{directory} belongs to {name}, not to {named}; give either the node or the directory.")
+        raise Refused(
+            f"the data directory {directory} belongs to {name}, not to {named}; give either the node or the directory."
+        )
     for status in statuses.values():
         if (status.node, status.incarnation) == (name, identity.incarnation.hex()):
             return name
@@ -235,7 +237,9 @@ def _candidates(statuses: Mapping[str, NodeStatus], name: str, *, is_compared: b
     if name:
         named = [(address, status) for address, status in statuses.items() if status.node == name]
         if not named:
-            raise Refused(f"{name} does not answer; these nodes do: {', '.join(sorted(_names(statuses)))}.")
+            raise Refused(
+                f"cannot back up {name}, which does not answer; these nodes do: {', '.join(sorted(_names(statuses)))}."
+            )
         if named[0][1].role == "witness":
             raise Refused(f"{name} is a witness and keeps no state; take the backup from another node.")
         return named[:1]

@@ -158,10 +158,10 @@ def _segments(point: RestoreTarget, facts: BackupFacts) -> list[Segment]:
     refuse_other_python(facts.terms)
     if point.slot is not None and point.slot < facts.slot:
         raise Refused(
-            f"the backup is at slot {facts.slot:,}, after the requested slot {point.slot:,}; use an older one."
+            f"the backup is at slot {facts.slot:,}, after the requested slot {point.slot:,}; use an older backup."
         )
     if point.time_ms is not None and point.time_ms < facts.log_time_ms:
-        raise Refused("cannot restore to the requested time: the backup was taken after it; use an older one.")
+        raise Refused("cannot restore to the requested time: the backup was taken after it; use an older backup.")
     chain = chain_from(point.archive, facts.cluster_id, facts.slot)
     _check_same_log(chain, facts, point.archive)
     last = chain[-1].facts

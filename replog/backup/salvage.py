@@ -244,7 +244,7 @@ class _Logs:
         The cluster id cannot show this, because a cluster that was recreated under the same name has the same id.
         """
         begun = {remnant.genesis: remnant.path for remnant in self._remnants if remnant.genesis}
-        _refuse_two(begun.values(), "did not begin with the same command")
+        _refuse_two(begun.values(), "begin with different commands")
         for last in {log.chosen_through for log in self._logs}:
             for slot in range(last, max(0, last - STAMPS_SLOTS), -1):
                 known = self._chosen_at(slot, last)
@@ -340,6 +340,7 @@ def _refuse_two(paths: Collection[Path], how: str) -> None:
     """Raise ``Refused`` for conflicting logs if ``paths`` has several directories. ``how`` describes the conflict."""
     if len(paths) > 1:
         raise Refused(
-            f"{' and '.join(map(str, paths))} {how}. Either they are from two clusters with the same name, or one was "
-            "rolled back to an older copy and lost acknowledged commands. Leave out the wrong directory."
+            f"the logs in {' and '.join(map(str, paths))} {how}. Either they are from two clusters with the same "
+            "name, or one was rolled back to an older copy and lost acknowledged commands. Leave out the wrong "
+            "directory."
         )

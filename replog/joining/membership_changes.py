@@ -147,10 +147,10 @@ async def check_vacant(node: str, address: str, members: Members, *, timeout_s: 
         return
     except TimeoutError:
         raise Unavailable(
-            f"the timeout ended while checking that no other member answers at {address}; allow more time."
+            f"timed out while checking that no other member answers at {address}; allow more time."
         ) from None
     if found != node and found in (*members.voters, *members.learners):
-        raise Refused(f"{found} already answers at {address}; give {node} an address of its own.")
+        raise Refused(f"member {found} already answers at {address}; give {node} an address of its own.")
 
 
 async def wait_until_retired(client: Client, change: Change, *, timeout_s: float) -> None:

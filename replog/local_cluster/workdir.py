@@ -101,8 +101,8 @@ def check_machine(folder: Path, name: str) -> None:
     before = machine_in(folder)
     if before and before != name:
         raise ConfigError(
-            f"the cluster in {folder} runs {before}, so {name} cannot use its data; choose another directory. If you "
-            f"only renamed the class, change state_machine in {folder}/n*.toml."
+            f"the cluster in {folder} runs the state machine {before}, so {name} cannot use its data; choose another "
+            f"directory. If you only renamed the class, change state_machine in {folder}/n*.toml."
         )
 
 

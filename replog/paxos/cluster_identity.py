@@ -45,7 +45,7 @@ class Lineage(msgspec.Struct, array_like=True, frozen=True):
             )
         if self.genesis and theirs.genesis and self.genesis != theirs.genesis:
             return (
-                f"{node_name(peer)} and {node_name(node)} have logs that did not begin with the same command: they "
+                f"{node_name(peer)} and {node_name(node)} have logs that begin with different commands: they "
                 f"belong to two clusters with the same name, one of which was recreated. {_LOOK_FIRST}"
             )
         return ""

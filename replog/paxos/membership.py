@@ -74,7 +74,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
         nodes = [member.node for member in self.described]
         if nodes != sorted(set(nodes)) or not set(nodes) <= set(self.members):
             raise ValueError(
-                f"invalid membership: the ids of its member records {nodes} must be members, ascending and distinct"
+                f"invalid membership: the node ids in `described`, {nodes}, must be distinct members in ascending order"
             )
         for member in self.described:
             if len(member.address) > ADDRESS_CHARACTERS_MAX:

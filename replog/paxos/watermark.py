@@ -30,9 +30,9 @@ class Watermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
         if self.incarnation != remembered.incarnation:
             return ""
         if self.log_through < remembered.log_through:
-            return f"its log went to slot {remembered.log_through:,} once, and ends at {self.log_through:,} now"
+            return f"its log had reached slot {remembered.log_through:,}, but now ends at {self.log_through:,}"
         if self.promise < remembered.promise:
-            return f"it promised ballot {remembered.promise} once, and knows of none above {self.promise} now"
+            return f"it had promised ballot {remembered.promise}, but its highest promise is now {self.promise}"
         return ""
 
 

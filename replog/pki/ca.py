@@ -61,7 +61,8 @@ class Authority:
         own = [certificate for certificate in self._trusted if certificate.public_key() == key.public_key()]
         if not own or not isinstance(key, EllipticCurvePrivateKey):
             raise ConfigError(
-                f"{folder / KEY_FILE} matches no certificate in {AUTHORITIES_FILE}; restore the directory from a copy."
+                f"the CA key {folder / KEY_FILE} matches no certificate in {AUTHORITIES_FILE}; restore the directory "
+                "from a copy."
             )
         check_key(str(folder / KEY_FILE))
         self._key, self._own = key, own[0]

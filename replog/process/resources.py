@@ -94,7 +94,7 @@ def lacking(what: object, error: BaseException) -> Lacking | None:
     """
     if not exhaustion_errno(error):
         return None
-    return Lacking(f"{what}: {error}. Nothing stored is at fault: {remedy_of(error)}, then start again.")
+    return Lacking(f"{what}: {error}. The stored data is intact: {remedy_of(error)}, then start again.")
 
 
 def take_descriptors(wanted: int) -> int:

@@ -135,7 +135,9 @@ def renew(
     unknown = [name for name in names if name not in there]
     if unknown:
         others = ", ".join(there) or "none"
-        raise ConfigError(f"{', '.join(unknown)}: there is no such certificate in {directory}; there are {others}.")
+        raise ConfigError(
+            f"{', '.join(unknown)}: there is no such certificate in {directory}; existing certificates: {others}."
+        )
     wanted: list[tuple[Literal["node", "client"], str]] = [
         ("node" if there[name] == "node" else "client", name) for name in names or there
     ]

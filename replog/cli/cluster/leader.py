@@ -136,7 +136,7 @@ async def _hand_over(report: ClusterReport, leader: MemberReport, target: int, t
                     f"{name} at {address} did not reply to the leadership transfer request: {answer.problem}."
                 )
         await trio.sleep(POLL_INTERVAL_S)
-    raise refused or Unavailable(f"the leader changed during the request, and {name} does not lead; try again.")
+    raise refused or Unavailable(f"the leader changed during the request, and {name} is not the leader; try again.")
 
 
 async def _wait_for_leader(report: ClusterReport, old: MemberReport, target: str, deadline_s: float) -> MemberReport:

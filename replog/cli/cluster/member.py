@@ -215,8 +215,8 @@ async def _check_reachable(name: str, address: str, deadline: Deadline) -> None:
         why_not = str(error)
     if why_not:
         raise Refused(
-            f"{name} does not answer at {address}: {why_not} Start it there first, with this address in its own "
-            "configuration; or pass --unchecked, if only this machine can't reach it."
+            f"node {name} does not answer at its new address {address}: {why_not} Start it there first, with this "
+            "address in its own configuration; or pass --unchecked, if only this machine can't reach it."
         )
 
 

@@ -79,7 +79,7 @@ def apply(
     from replog.backup.disaster_recovery import read_plan, recover
 
     identity, stood, replayed = recover(read_plan(plan), directory, archive=archive, tell=note, **_machine(config))
-    with done("the directory was made"):
+    with done("the directory was created"):
         name = node_name(NodeId(identity.node))
         if json:
             print_json(
@@ -95,7 +95,7 @@ def apply(
             )
             return
         print_text(f"recovered    {directory}, for {name}")
-        print_text(f"stands at    slot {stood.applied_through:,}, {format_moment(stood.log_time_ms)}")
+        print_text(f"position     slot {stood.applied_through:,}, {format_moment(stood.log_time_ms)}")
         print_replayed(replayed)
         print_text(f"cluster      {identity.cluster.hex()}, a new one: nodes and clients of the old one are refused")
         compared = ("--archive", archive) if archive else ()
@@ -126,7 +126,10 @@ def verify(
         print_text(f"{directory} begins with slot {stood.applied_through:,} of the old cluster, as the plan says")
         print_replayed(replayed)
         print_text(
-            ("right, if these commands failed on the replicas, too" if replayed.is_doubtful else "right", "bold")
+            (
+                "right, provided that these commands also failed on the replicas" if replayed.is_doubtful else "right",
+                "bold",
+            )
         )
 
 

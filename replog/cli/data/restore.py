@@ -73,7 +73,7 @@ def restore(
             point=point,
             progress=progress,
         )
-    with done("the directory was made"):
+    with done("the directory was created"):
         _print(directory, restored, members, is_json=json)
         _warn_if_archive_ends_early(restored, point)
         asked = {"--archive": archive, "--slot": slot, "--time": time, "--state-machine": state_machine}
@@ -155,7 +155,7 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
         return
     print_text(f"restored     {directory}, for {node_name(identity.node)}")
     moment = format_moment(stood.log_time_ms)
-    print_text(f"stands at    slot {stood.applied_through:,}, {moment}; later commands are not included")
+    print_text(f"position     slot {stood.applied_through:,}, {moment}; later commands are not included")
     if restored.replayed is not None:
         print_replayed(restored.replayed)
     print_text(f"cluster      {identity.cluster.hex()}, a new one: clients of the old one are refused")

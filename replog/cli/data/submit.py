@@ -119,7 +119,7 @@ class _Printer:
         for result in itertools.takewhile(lambda result: result is not None, results):
             self.count += 1
             is_failed = isinstance(result, CommandFailed)
-            with done("it failed, and nothing was done" if is_failed else "it was done"):
+            with done("the command failed and changed nothing" if is_failed else "the command was applied"):
                 if isinstance(result, CommandFailed):
                     self.failed_count += 1
                     self._print_failed(result)

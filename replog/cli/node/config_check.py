@@ -164,7 +164,7 @@ def _about_directory(config: ReplicaConfig) -> Iterator[str]:
     without_address = [node for node in membership.members if not membership.described_as(node).address]
     missing = [node_name(node) for node in without_address if node not in config.members]
     if missing:
-        yield f"members has no address of {', '.join(missing)}, nor has the log in {path}."
+        yield f"no address is known for {', '.join(missing)}, either in members or in the log in {path}."
 
 
 def _membership(config: ReplicaConfig, identity: Identity) -> Membership:

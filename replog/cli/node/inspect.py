@@ -121,7 +121,7 @@ def _log_lines(log: LogReport) -> list[tuple[str, str]]:
     ]
     if log.journal_bytes:
         ahead = f"{log.journaled_count:,}" if log.journaled_count else "no"
-        lines.append(("journal", f"{ahead} writes ahead of the log; file of {log.journal_bytes / _MIB:,.1f} MiB"))
+        lines.append(("journal", f"{ahead} writes not yet checkpointed; file of {log.journal_bytes / _MIB:,.1f} MiB"))
     return lines + [("damaged", problem) for problem in log.problems]
 
 
@@ -129,7 +129,13 @@ def _state_lines(state: StateReport | None) -> list[tuple[str, str]]:
     if state is None:
         return [("state", "none yet")]
     if state.is_bare:
-        return [("state", f"none: it is a witness's; its log is followed through slot {state.applied_through:,}")]
+        return [
+            (
+                "state",
+                "none, because this node is a witness; it has processed the log through slot "
+                f"{state.applied_through:,}",
+            )
+        ]
     return [
         ("applied", f"through slot {state.applied_through:,} on disk; the log is replayed from there"),
         ("state", f"{state.row_count:,} rows; {_sizes(state)}"),

@@ -50,7 +50,7 @@ def print_replayed(replayed: Replayed) -> None:
     """Print the result of a log replay, and warn if failed commands suggest that the wrong state machine was used."""
     print_text(f"replayed     {shown(str(replayed))}")
     if replayed.compared_through:
-        print_text(f"compared     the state is that of the replicas up to slot {replayed.compared_through:,}")
+        print_text(f"compared     the state matches the replicas' up to slot {replayed.compared_through:,}")
     if replayed.is_doubtful:
         note(
             "if these commands did not fail on the replicas, the replicas ran another state machine or version, and "

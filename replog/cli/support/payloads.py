@@ -105,7 +105,7 @@ def _decoded(data: bytes, *, is_hex: bool, where: str) -> bytes:
     try:
         return bytes.fromhex(data.decode("ascii"))
     except ValueError:
-        raise ConfigError(f"{where} is not hexadecimal; write two digits a byte, like 0aff.") from None
+        raise ConfigError(f"{where} is not hexadecimal; write two digits per byte, like 0aff.") from None
 
 
 def shown(data: bytes, *, is_hex: bool) -> str:

@@ -160,7 +160,7 @@ def _contradictions(members: Sequence[MemberReport]) -> list[str]:
     """
     contradicted = [member.node for member in members if member.is_contradicted]
     return (
-        [f"{' and '.join(contradicted)} can't say whose state is right: no answer can be trusted"]
+        [f"{' and '.join(contradicted)} cannot tell which state is correct: no answer can be trusted"]
         if contradicted
         else []
     )
@@ -168,7 +168,7 @@ def _contradictions(members: Sequence[MemberReport]) -> list[str]:
 
 def _rival_histories(standing: QuorumAnalysis) -> list[str]:
     return [
-        f"{member.node} holds another history and knows {' and '.join(member.disowned)} by other directories"
+        f"{member.node} has a different log and remembers other data directories for {' and '.join(member.disowned)}"
         for member in standing.rivals
     ]
 
@@ -193,7 +193,7 @@ def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
     if longest is not None and longest.chosen_through:
         keep = f"keep the data directory of {longest.node}, which has the longest history"
     return [
-        f"{keep}. The directories of {lost} were formatted anew and lack the cluster's data.",
+        f"{keep}. The directories of {lost} were reformatted and lack the cluster's data.",
         f"if the original volumes of {lost} still exist, start those nodes on them. Otherwise stop all nodes and run "
         f"`replog recover survey DIR...` on the directories that were not formatted; {section}.",
     ]
@@ -214,8 +214,8 @@ def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list
     if _is_unreachable(standing):
         return "no endpoint is reachable"
     if standing.is_hidden:
-        whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} can't be asked from here"
-        return f"{whole}, {_reported_leader(standing) or 'so nobody can say whether writes work'}"
+        whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} cannot be queried from here"
+        return f"{whole}, {_reported_leader(standing) or 'so it is unknown whether writes work'}"
     is_whole = not any(map(standing.is_heard, standing.members))
     voters = f"{standing.up} of {standing.total} {_plural(standing.total, 'voter')} {'up' if is_whole else 'reached'}"
     if standing.spare < 0:
@@ -247,8 +247,8 @@ def _is_unreachable(standing: QuorumAnalysis) -> bool:
 def _reported_leader(standing: QuorumAnalysis) -> str:
     """Describe the leader that the reachable nodes report, for use when no quorum is visible."""
     leader, says = standing.word
-    whose = " and ".join("its own" if node == leader else f"{node}'s" for node in says)
-    return f"{leader} leads, by {whose} word" if leader else ""
+    sources = " and ".join("itself" if node == leader else node for node in says)
+    return f"{leader} leads, according to {sources}" if leader else ""
 
 
 def _what_works(standing: QuorumAnalysis) -> str:
@@ -302,7 +302,7 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
     clocks = [f"{member.node}: {member.problem}" for member in up if not member.is_clock_right]
     lost = [*(what for what, _ in _lost_links(standing)), *_not_following(standing)]
     unknown = [
-        f"{address} is no member's address" for address in _unknown_addresses(members) if not _down_members(members)
+        f"{address} is not a member's address" for address in _unknown_addresses(members) if not _down_members(members)
     ]
     others = [*_divergences(up), *clocks, *_other_clusters(standing), *unknown]
     return [*silent, *lost, *late, *full, *learners, *others]
@@ -317,7 +317,7 @@ def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
     if member.is_left_behind and member.is_voter:
         return f"{member.node} is too far behind to vote ({lag:,} {_plural(lag, 'slot')})"
     if member.is_stuck and lag:
-        return f"{member.node} is {lag:,} {_plural(lag, 'slot')} behind and does not move"
+        return f"{member.node} is {lag:,} {_plural(lag, 'slot')} behind and not catching up"
     return f"{member.node} is {lag:,} slots behind" if lag > LAG_SLOTS_MAX and member.is_voter else ""
 
 
@@ -471,12 +471,13 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
         steps.append('set the clocks right (chrony, ntpd) and see "a clock is wrong" in docs/OPERATING.md.')
     elif ahead_ms := max((member.log_time_ahead_ms for member in members), default=0):
         steps.append(
-            f"log time is {format_span(ahead_ms)} ahead of the clocks: if they are right by now, it passes by itself "
+            f"log time is {format_span(ahead_ms)} ahead of the clocks: if the clocks are correct now, they catch up "
             f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/OPERATING.md.'
         )
     if standing.leader is None and standing.spare >= 0 and not standing.word[0]:
         steps.append(
-            "an election takes under a second, or several times SYNC p99; if this stays, nodes can't reach each other."
+            "an election takes under a second, or several times SYNC p99; if there is still no leader after that, "
+            "check the network between the nodes."
         )
     steps += _disk_steps(standing, silent)
     steps += [f"{member.node}: {lack}" for member in members for lack in member.lacks]
@@ -502,7 +503,7 @@ def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Ite
         yield f"check the disk of {' and '.join(stalled)}: the cluster resumes when that disk responds."
     if any(member.is_storage_full and not (member.is_quota_full or member.is_address_space_full) for member in members):
         yield "free some disk space; the node then resumes by itself."
-    back = f"bring back {' and '.join(map(_label, silent))}, which the log may be kept for, or " if silent else ""
+    back = f"bring back {' and '.join(map(_label, silent))}, for which the log may be retained, or " if silent else ""
     for member in members:
         if member.is_address_space_full:
             yield f"{member.node}'s {_what_is_full(member)}: lift its limit (LimitAS, ulimit -v), then start it again."
@@ -515,7 +516,7 @@ def _refusals(members: Sequence[MemberReport]) -> Iterator[str]:
     refusing = [member for member in members if member.is_refusing]
     for why in dict.fromkeys(member.problem for member in refusing):
         who = " and ".join(_label(member) for member in refusing if member.problem == why)
-        yield f'{who} can\'t be asked: {why.rstrip(".")}; see "whoever asks is refused" in docs/OPERATING.md.'
+        yield f'{who} cannot be queried: {why.rstrip(".")}; see "whoever asks is refused" in docs/OPERATING.md.'
 
 
 def _route_steps(members: Sequence[MemberReport]) -> Iterator[str]:

@@ -223,7 +223,7 @@ class QuorumAnalysis:
         abstaining = sum(one.up and one.is_voter and not (one.is_voting or one.is_doubted) for one in self.members)
         if self.total - abstaining >= self.quorum:
             return "bring back the others first; if their disks are lost, see `replog recover survey`"
-        too_few = "too few voters are left that trust their disks: " if self.total > 1 else ""
+        too_few = "too few voters with intact disks are left: " if self.total > 1 else ""
         return f"{too_few}see `replog recover survey`"
 
 

@@ -145,6 +145,6 @@ class StateReader:
 def overdue(whose: str, applied_through: int, at_least: int) -> Unavailable:
     """Return the error for a node whose durable state did not reach slot ``at_least`` in time."""
     return Unavailable(
-        f"{whose} has not made its state durable for {NEWER_S:.0f} s: it stands at slot {applied_through:,}, not at "
-        f"{at_least:,} yet. Is its disk slow, or full?"
+        f"{whose} has not made its state durable for {NEWER_S:.0f} s: it is at slot {applied_through:,}, not yet at "
+        f"{at_least:,}. Is its disk slow, or full?"
     )

@@ -33,7 +33,7 @@ SECOND_LOOK_AFTER_S = 0.3
 
 _NAMESAKE: Final = "f" * 32
 """A placeholder id for a different cluster that has the same id as the polled one."""
-REFORMATTED = "its directory was formatted anew"
+REFORMATTED = "its data directory was reformatted"
 
 
 async def survey(endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice | Credentials = None) -> ClusterReport:
@@ -260,7 +260,9 @@ class _ClusterFacts:
             return ""
         if not is_removed(name, membership):
             return "was never added: run `replog join` again"
-        return "removed; " + ("may be stopped and wiped" if membership.may_wipe_removed else "still needed, keep it up")
+        return "removed; " + (
+            "may be stopped and wiped" if membership.may_wipe_removed else "still needed, keep it running"
+        )
 
     def is_reformatted_node(self, view: _PollResult) -> bool:
         """Return whether a node of this cluster answers from a different data directory than its peers recorded."""

@@ -26,8 +26,8 @@ class Verdict(enum.Enum):
     """The failure detector's decision: keep waiting, send a ping, or disconnect and try another node."""
 
     WAIT = "nothing"
-    PING = "ask whether it lives"
-    LEAVE = "end the link and look for another node"
+    PING = "send a ping"
+    LEAVE = "disconnect and try another node"
 
 
 class AdaptiveTimeout:

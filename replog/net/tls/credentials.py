@@ -255,7 +255,7 @@ class Credentials:
         now = datetime.now(UTC)
         if not own.valid_from <= now <= own.valid_until:
             raise OutOfTime(
-                f"[tls] {options.certificate} is valid from {own.valid_from:%Y-%m-%d %H:%M} to "
+                f"[tls] the certificate {options.certificate} is valid from {own.valid_from:%Y-%m-%d %H:%M} to "
                 f"{own.valid_until:%Y-%m-%d %H:%M} UTC, and now it is {now:%Y-%m-%d %H:%M}: renew it (`replog cert "
                 "renew`), or correct the clock."
             )

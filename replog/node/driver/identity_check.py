@@ -31,7 +31,7 @@ UNREACHABLE_WAIT_S: Final = 3.0
 """How long a founder that accepts no connection is tried. A member that joined later dials within this time."""
 UNRESPONSIVE_WAIT_S: Final = 15.0
 """How long a peer that accepts connections but does not answer is tried. It may be paused and hold the only copy."""
-REFORMATTED: Final = "its directory was formatted anew"
+REFORMATTED: Final = "its data directory was reformatted"
 """The prefix of the reason to abstain that is stored in the log."""
 
 
@@ -138,7 +138,7 @@ class IdentityCheck:
         """Return the evidence in a peer's answer that this node's disk was reformatted, or an empty string."""
         responder, own = node_name(event.responder), node_name(self._replica.node)
         if event.incarnation and event.incarnation != self._replica.local_state.incarnation:
-            return f"{responder} knows {own} by another incarnation ({event.incarnation.hex()[:8]})"
+            return f"{responder} knows {own} by another data directory id ({event.incarnation.hex()[:8]})"
         if event.is_removed and self._started_empty and self._replica.promise == BALLOT_ZERO:
             return f"{responder} says that {own} was removed from the cluster"
         return ""

@@ -95,7 +95,7 @@ class PeerHandler:
     def problem(self) -> str:
         """The reason why this node is not fully operational; empty if it is."""
         if awaited := self._replica.local_state.awaited_peers:
-            return f"it started with an empty log and does not vote before it has tried {_names(awaited)}"
+            return f"it started with an empty log and does not vote until it has tried to contact {_names(awaited)}"
         if not self.suspected_rollbacks:
             return self._replica.problem
         unknown = _names(self.suspected_rollbacks.keys() - self.address_book.routes)

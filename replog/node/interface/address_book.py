@@ -101,8 +101,8 @@ class AddressBook:
         """
         if peer == self._node:
             return (
-                f"this address leads back to {node_name(peer)} itself, and is not the other member's: `replog member "
-                "set-address` says where that is"
+                f"this address leads back to {node_name(peer)} itself instead of to the other member; correct that "
+                "member's address with `replog member set-address`"
             )
         if not (self._is_expected(peer) or version > self._membership.version):
             return f"{node_name(peer)} is not another member of this cluster"
@@ -110,7 +110,7 @@ class AddressBook:
         if known and known != incarnation:
             return (
                 f"{node_name(peer)} has another incarnation ({incarnation.hex()[:8]}) than the one that the members "
-                f"know ({known.hex()[:8]}): a directory that was formatted anew joins under a new id"
+                f"know ({known.hex()[:8]}): a node whose data directory was reformatted must join under a new id"
             )
         return ""
 

@@ -31,7 +31,7 @@ def live_checks(node: NodeView) -> Iterator[Check]:
     """Yield the liveness checks. A failure means that the process should be restarted."""
     age_s = 0.0 if node.log_port.is_full else node.replica.oldest_write_age_s(trio.current_time())
     hangs = age_s > STALLS_MAX * node.config.paxos.disk_stall_s
-    yield Check("disk", f"a write to the log has taken {age_s:.0f} s and does not end" if hangs else "")
+    yield Check("disk", f"a write to the log has been hanging for {age_s:.0f} s" if hangs else "")
 
 
 def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
@@ -43,11 +43,15 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     driver, replica, behind_s = node.driver, node.replica, node.sampler.behind_s
     yield Check("leader", "" if replica.leader else "it knows of no leader")
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
-    yield Check("vote", (driver.peer_handler.problem or "it does not use its vote") if is_silent else "")
+    yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
     is_fetching = driver.jobs.is_installing or replica.fetched_bytes is not None
-    yield Check("state", "it fetches the state of another node" if is_fetching else "")
-    yield Check("applied", f"what is chosen waits here for {behind_s:.0f} s" if behind_s > BEHIND_S_MAX else "")
+    yield Check("state", "it is fetching a snapshot from another node" if is_fetching else "")
+    yield Check(
+        "applied", f"committed slots have waited {behind_s:.0f} s to be applied" if behind_s > BEHIND_S_MAX else ""
+    )
     if is_strict:
-        yield Check("quorum", "" if replica.is_quorum_heard else "it hears no leader that reaches a quorum")
+        yield Check(
+            "quorum", "" if replica.is_quorum_heard else "it has no contact with a leader that reaches a quorum"
+        )
         waits_s = driver.times.oldest_proposal_s
-        yield Check("chosen", f"its proposals wait for votes for {waits_s:.0f} s" if waits_s > BEHIND_S_MAX else "")
+        yield Check("chosen", f"its proposals have waited {waits_s:.0f} s for votes" if waits_s > BEHIND_S_MAX else "")

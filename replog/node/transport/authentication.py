@@ -17,8 +17,8 @@ from replog.wire.codec import TLS_HANDSHAKE, Hello, Kind, Welcome, encode_frame
 from replog.wire.principal import identity_mismatch
 
 TLS_ONLY: Final = (
-    "this node speaks TLS only: show it a certificate, as connect(tls=...) or by the variable REPLOG_TLS; `replog cert "
-    "client` makes one"
+    "this node requires TLS: present a client certificate with connect(tls=...) or the variable REPLOG_TLS; `replog "
+    "cert client` creates one"
 )
 
 

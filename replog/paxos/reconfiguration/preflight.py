@@ -58,7 +58,7 @@ class Preflight:
         """Refuse if this node is not the leader, or if the membership does not have the expected version."""
         current = self._local_state.membership
         if not self._proposer.is_leading:
-            return NoChange(Code.NOT_LEADER, f"{node_name(self._local_state.node)} does not lead", may_pass=True)
+            return NoChange(Code.NOT_LEADER, f"{node_name(self._local_state.node)} is not the leader", may_pass=True)
         if if_version is not None and if_version != current.version:
             reason = f"the membership has version {current.version}, not {if_version}"
             return NoChange(Code.OTHER_VERSION, reason)

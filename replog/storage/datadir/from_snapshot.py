@@ -73,8 +73,9 @@ def found_cluster(
         own = _cluster_id(cluster[:_HALF] or secrets.token_bytes(_HALF), content, membership)
         if cluster and own != cluster:
             raise Refused(
-                f"cluster {cluster.hex()} was created from different input: all its initial members need the same "
-                "backup, the same point in time and the same members. Compare with the command run for the first node."
+                f"this restore does not match the one that created cluster {cluster.hex()}: all its initial members "
+                "need the same backup, the same point in time and the same members. Compare with the command run for "
+                "the first node."
             )
         return create_log_and_identity(path, node=node, cluster=own, membership=membership)
 

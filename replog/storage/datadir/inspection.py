@@ -278,9 +278,9 @@ def _log_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Finding
         yield Finding(place=_JOURNAL_PLACE, problem=log.journal.refusal, consequence=_NO_START)
     scan = log.scan()
     for slots in _runs(scan.damaged_chosen):
-        yield Finding(place=_LOG_PLACE, problem=f"{slots}, known chosen: corrupt or missing", consequence=_REPAIRED)
+        yield Finding(place=_LOG_PLACE, problem=f"{slots}, committed: corrupt or missing", consequence=_REPAIRED)
     for slots in _runs(scan.damaged_unchosen):
-        yield Finding(place=_LOG_PLACE, problem=f"{slots}, not known chosen: corrupt", consequence=_ABSTAINS)
+        yield Finding(place=_LOG_PLACE, problem=f"{slots}, not known to be committed: corrupt", consequence=_ABSTAINS)
     if not scan.damaged_unchosen and (distrust := scan.distrust()):
         yield Finding(place=_LOG_PLACE, problem=distrust, consequence=_ABSTAINS)
 
@@ -301,7 +301,7 @@ def _identity_findings(log: PinnedLog, identity: Identity | None) -> Iterator[Fi
     if identity is not None and stored != identity:
         problem = (
             f"it belongs to {node_name(stored.node)} of cluster {stored.cluster.hex()}, its directory to "
-            f"{node_name(identity.node)} of cluster {identity.cluster.hex()} (or to another formatting of it)"
+            f"{node_name(identity.node)} of cluster {identity.cluster.hex()} (or the directory was reformatted)"
         )
         yield Finding(place=_LOG_PLACE, problem=problem, consequence=_NO_START)
 

@@ -53,12 +53,14 @@ class KnownPeers:
             try:
                 self._write(met)
             except Lacking as error:
-                return f"{node_name(node)} is new here and can't be remembered at this moment: {error}"
+                return (
+                    f"the data directory id of the new peer {node_name(node)} can't be stored at this moment: {error}"
+                )
             self._incarnations = met
         elif known != incarnation:
             return (
                 f"{node_name(node)} has another incarnation ({incarnation.hex()[:8]}) than the one this cluster knows "
-                f"({known.hex()[:8]}): its directory was formatted anew, so it has forgotten what it promised. "
+                f"({known.hex()[:8]}): its data directory was reformatted, so it has lost its promises and votes. "
                 'See "replace a dead node" in docs/OPERATING.md'
             )
         return ""

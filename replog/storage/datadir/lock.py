@@ -33,7 +33,7 @@ class DirectoryLock:
             self.release()
             if holder == str(os.getpid()):
                 raise Refused(
-                    f"{lock_path} is held by this very process: the directory is already open. Close it first, "
+                    f"{lock_path} is already held by this process: the directory is already open. Close it first, "
                     "or use another directory."
                 )
             heir = "" if holder == taker else f", which inherited it from exited process {taker}"

@@ -31,7 +31,7 @@ def exhaustion_error(what: object, error: BaseException) -> Lacking | None:
     Use this when creating a file: no stored data was overwritten, so a full disk is not a storage failure.
     """
     if is_disk_full_error(error):
-        return Lacking(f"{what}: {DISK_FULL}. Nothing stored is at fault: free some space, then start again.")
+        return Lacking(f"{what}: {DISK_FULL}. The stored data is intact: free some space, then start again.")
     return lacking(what, error)
 
 

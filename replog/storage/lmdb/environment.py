@@ -218,7 +218,7 @@ def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable
             return begin()
         except lmdb.ReadersFullError:
             reason = (
-                f"all {READERS_MAX:,} LMDB reader slots are in use. Nothing stored is at fault: run fewer concurrent "
+                f"all {READERS_MAX:,} LMDB reader slots are in use. The stored data is intact: run fewer concurrent "
                 "readers (`replog inspect`, `replog verify`)"
             )
             if reader_check():  # entries of dead processes were freed
@@ -228,11 +228,11 @@ def _retry_while_busy(path: str, begin: Callable[[], _T], reader_check: Callable
                 raise
             reason = (
                 f"a process in another container uses it and has the same process id, {os.getpid()}, which LMDB does "
-                "not support. Nothing stored is at fault: inspect a node's directory from inside its own container "
+                "not support. The stored data is intact: inspect a node's directory from inside its own container "
                 "(`docker exec`), or while the node is stopped"
             )
         time.sleep(_FULL_PAUSE_S)
-    raise Lacking(f"{path}: {reason}, then start again.")
+    raise Lacking(f"the LMDB file in {path} can't be read: {reason}, then start again.")
 
 
 def has_open_readers(env: lmdb.Environment) -> bool:

@@ -97,7 +97,7 @@ def read_roots(read: Read, size: int) -> tuple[Root, Root]:
     if newest.transaction - older.transaction != 1 or newest.transaction % 2 != newest.page:
         raise Damaged(
             f"the LMDB root pages hold transactions {first.transaction} and {second.transaction}, "
-            "which no sequence of writes leaves behind (they must be consecutive, with the even one on page 0)"
+            "but they must be consecutive, with the even one on page 0"
         )
     return newest, older
 

@@ -279,7 +279,8 @@ class _Check:
                 transaction = self._layout.transaction_of(data)
         if transaction is None:
             raise Damaged(
-                f"the tree under LMDB root page {root.page} has no position record, which every commit writes"
+                f"the tree under LMDB root page {root.page} lacks the position record that replog writes in every "
+                "transaction"
             )
         return transaction
 
@@ -351,7 +352,7 @@ class _Check:
                 raise Damaged(f"LMDB's {name} tree is inconsistent: it has no root, but non-zero counts")
             return False
         if not 1 <= tree.depth <= 32:
-            raise Damaged(f"the {name} tree has an invalid depth of {tree.depth}")
+            raise Damaged(f"LMDB's {name} tree has an invalid depth of {tree.depth}")
         return True
 
     # --- page access for tree walks ---
@@ -382,7 +383,7 @@ class _Check:
         found, _pad, flags, low, high = PAGE_HEADER.unpack(header)
         count: int = low | high << 16
         if (found, flags) != (number, _OVERFLOW) or count < needed:
-            raise Damaged(f"overflow page {number} of the {name} tree has an invalid header")
+            raise Damaged(f"overflow page {number} of LMDB's {name} tree has an invalid header")
         if count > needed:
             self._mark_used(number + needed, count - needed, f"the {name} tree")
             self._has_spare_overflow_pages = True
@@ -396,7 +397,7 @@ class _Check:
         """Mark pages as used. Raises ``Damaged`` if one is already in use or lies outside the file."""
         if first < 2 or first + count > len(self._used):
             raise Damaged(
-                f"page {first} of {user} is outside the valid range: the LMDB file has {len(self._used)} pages"
+                f"LMDB page {first} ({user}) is outside the valid range: the file has {len(self._used)} pages"
             )
         if user != "a free page" and (first + count) * self.page_size > self._size:
             raise Damaged(
@@ -404,7 +405,7 @@ class _Check:
                 f"but page {first} ends at {(first + count) * self.page_size}"
             )
         if (twice := self._used.find(1, first, first + count)) >= 0:
-            raise Damaged(f"LMDB page {twice} of {user} is used twice")
+            raise Damaged(f"LMDB page {twice} ({user}) is used twice")
         self._used[first : first + count] = b"\1" * count
 
 
@@ -459,7 +460,7 @@ class _Walk:
         if counted != expected:
             raise Damaged(
                 f"LMDB's {self._name} tree has {counted} branches, leaves, overflow pages and records, "
-                f"but its descriptor says {expected}"
+                f"but the counts that LMDB stored are {expected}"
             )
 
     def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
@@ -470,10 +471,10 @@ class _Walk:
         size = len(page)
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
         if found != number:
-            raise Damaged(f"page {number} of the {self._name} tree has the wrong page number in its header")
+            raise Damaged(f"page {number} of LMDB's {self._name} tree has the wrong page number in its header")
         if flags != kind or not 16 <= lower <= upper <= size or lower % 2:
             raise Damaged(
-                f"page {number} of the {self._name} tree is not a {'leaf' if kind == _LEAF else 'branch'} "
+                f"page {number} of LMDB's {self._name} tree is not a {'leaf' if kind == _LEAF else 'branch'} "
                 "page with a valid header"
             )
         offsets = _numbers((lower - 16) // 2)(page, 16)
@@ -497,7 +498,7 @@ class _Walk:
                 nodes[offset] = key, flags, page[start:end]
             expected = end + end % 2
         if expected != size or len(nodes) != len(offsets) or not offsets:
-            raise Damaged(f"page {number} of the {self._name} tree has invalid record offsets")
+            raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
         return [nodes[offset] for offset in offsets]
 
     def _check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
@@ -509,7 +510,7 @@ class _Walk:
         if keys and (
             not is_ordered or (at_least is not None and keys[0] < at_least) or (below is not None and keys[-1] >= below)
         ):
-            raise Damaged(f"page {number} of the {self._name} tree has keys out of order")
+            raise Damaged(f"page {number} of LMDB's {self._name} tree has keys out of order")
 
 
 class _KeyWalk(_Walk):
@@ -548,6 +549,6 @@ class _KeyWalk(_Walk):
         nodes = self.leaf(number, page, at_least, below)
         for key, flags, _data in nodes:
             if self._key_bytes not in (None, len(key)) or flags & ~_BIG_DATA:
-                raise Damaged(f"the tree of {self._name} has an invalid key {key!r}")
+                raise Damaged(f"LMDB's {self._name} tree has an invalid key {key!r}")
         if not any(flags for _key, flags, _data in nodes):
             self._shapes.learn(page, _numbers(len(nodes))(page, PAGE_HEADER.size), [node[0] for node in nodes])

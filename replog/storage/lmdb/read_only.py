@@ -122,7 +122,7 @@ def _pin_and_check(
         raise  # not a sign of corruption
     except (lmdb.Error, OSError) as error:
         if _OPEN_HERE in str(error):
-            raise StorageError(f"{data_path} is open in this process already; read it from another one.") from error
+            raise StorageError(f"{data_path} is open in this process already; read it from another process.") from error
         lack = lacking(f"{data_path} can't be read", error)
         raise lack or StorageError(f"{data_path} can't be read: {error}; {next_step}") from error
     except Damaged as error:

@@ -159,15 +159,17 @@ def _identity_in(data_path: Path, stored: bytes | None, expected: Identity | Non
     except Damaged as error:
         if expected is None:
             raise Damaged(
-                f"{data_path}: {error}, and the identity file beside it is corrupt too; {UNUSABLE_LOG_ADVICE}"
+                f"the node's identity is lost: in {data_path}, {error}, and the identity file is corrupt too; "
+                f"{UNUSABLE_LOG_ADVICE}"
             ) from error
         return expected, f"in the log, {error}"
     except StorageError as error:
-        raise StorageError(f"{data_path}: {error}.") from error
+        raise StorageError(f"{data_path} can't be used: {error}.") from error
     if expected is not None and identity != expected:
         raise StorageError(
-            f"{data_path} belongs to {_owner(identity)}, but its directory to {_owner(expected)}: one of them "
-            "was copied or restored from elsewhere. Put back the matching files; never start the mixture."
+            f"the log {data_path} belongs to {_owner(identity)}, but its data directory belongs to "
+            f"{_owner(expected)}: one of them was copied or restored from elsewhere. Put back the matching files; "
+            "never start a node from mixed files."
         )
     return identity, ""
 

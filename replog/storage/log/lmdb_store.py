@@ -166,7 +166,7 @@ class LmdbLogStore:
         self.distrust_if(scan.distrust())
         highest = max((record.ballot for record in scan.unchosen), default=BALLOT_ZERO)
         if highest > promise and not self._distrust:
-            self.distrust_if(f"an acceptance at ballot {highest} is above the promise {promise}")
+            self.distrust_if(f"a value accepted at ballot {highest} is above the promise {promise}")
         self._promise = max(promise, highest)
         self.position = position
         self._unchosen = UnchosenSum()

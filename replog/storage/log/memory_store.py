@@ -54,9 +54,9 @@ class MemoryLogStore:
         highest = max((record.ballot for record in accepted), default=BALLOT_ZERO)
         if len(accepted) < len(unchosen):
             slot = next(record.slot for record in unchosen if not _is_sound(record))
-            self.distrust_if(f"the acceptance of slot {slot} is corrupt and not known chosen")
+            self.distrust_if(f"the accepted value of slot {slot} is corrupt and not known to be chosen")
         if highest > self.promise:
-            self.distrust_if(f"an acceptance at ballot {highest} is above the promise {self.promise}")
+            self.distrust_if(f"a value accepted at ballot {highest} is above the promise {self.promise}")
             self.promise = highest
         return Recovered(
             self.promise,

@@ -79,11 +79,11 @@ class LogScan:
     def distrust(self) -> str:
         """Return the reason why the node must not vote, or ``""`` if it may."""
         if self.damaged_unchosen:
-            return f"the acceptance of slot {self.damaged_unchosen[0]} is corrupt and not known chosen"
+            return f"the accepted value of slot {self.damaged_unchosen[0]} is corrupt and not known to be chosen"
         unchosen_sum = sum(slot_checksum(record) for record in self.unchosen)
         if (len(self.unchosen), unchosen_sum) != (self._position.unchosen_count, self._position.unchosen_sum):
             return (
-                f"the {len(self.unchosen)} acceptances above slot {self._position.chosen_through} are not the "
+                f"the {len(self.unchosen)} accepted values above slot {self._position.chosen_through} are not the "
                 f"{self._position.unchosen_count} that were stored last"
             )
         return ""

@@ -164,7 +164,7 @@ def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
             assert isinstance(body, Rows), position
             for key, stored in body.pairs:
                 if not is_sound(RECORDS, key, stored):
-                    raise Damaged("a record of the state fails its checksum")
+                    raise Damaged("a metadata record in the backup fails its checksum")
                 yield key, stored[:-SUM_BYTES]
         position, previous = position + HEADER.size + length, digest
 

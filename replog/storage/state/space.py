@@ -94,8 +94,9 @@ class StateSpace:
         """
         if is_map_held:
             raise StorageFull(
-                f"{self._data_path}: its map of {self._map_bytes} bytes is full and can't grow while a snapshot of the "
-                "state is being sent; nothing was written. The node retries by itself when the transfer ends."
+                f"{self._data_path}: its LMDB memory map of {self._map_bytes} bytes is full and can't grow while a "
+                "snapshot of the state is being sent; nothing was written. The node retries by itself when the "
+                "transfer ends."
             )
         self._grow_map(self._map_bytes + 1)
 

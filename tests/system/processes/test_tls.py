@@ -43,7 +43,7 @@ async def test_a_cluster_is_switched_to_tls_and_back(tmp_path: Path) -> None:
             cluster.tls = secured
             await restart_with(cluster, "required")
             await the_load.goes_on()
-            with pytest.raises(Unavailable, match="speaks TLS only"):
+            with pytest.raises(Unavailable, match="requires TLS"):
                 async with connect(cluster.endpoints, tls=plain) as client:
                     await client.query(b"total", timeout=0.5)
             await restart_with(cluster, "accept-both")

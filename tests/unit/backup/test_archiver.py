@@ -92,7 +92,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
     assert count == sum(slot <= stood for slot in slots)
     with pytest.raises(Refused, match="ends at slot"):
         restored("later", slot=Slot(10**6))
-    with pytest.raises(Refused, match="use an older one"):
+    with pytest.raises(Refused, match="use an older backup"):
         restored("earlier", slot=Slot(2))
     with pytest.raises(Refused, match="the replayed state differs from the replicas' state"):
         restored("other", machine=Generous)

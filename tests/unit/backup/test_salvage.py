@@ -84,7 +84,7 @@ def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> 
     life.store.close()
     with log_of(both[1]) as log:
         log.install_floor(Slot(20), FIVE)
-    with pytest.raises(Refused, match="did not begin with the same command"):
+    with pytest.raises(Refused, match="begin with different commands"):
         survey(both, lambda _text: None)
 
 
@@ -98,7 +98,7 @@ def test_logs_whose_beginning_is_gone_are_told_apart(quick_path: Path) -> None:
         with log_of(path) as log:
             log.install_floor(Slot(2 if genesis == b"one" else 20), FIVE)
         note_genesis(path, genesis)
-    with pytest.raises(Refused, match="did not begin with the same command"):
+    with pytest.raises(Refused, match="begin with different commands"):
         survey(both, lambda _text: None)
 
 

@@ -50,7 +50,7 @@ async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None
             await cluster[3].start()
             for one, peer in ((cluster[1], "n3"), (cluster[3], "n1")):
                 await eventually(
-                    lambda one=one, peer=peer: "did not begin with the same command" in one.node.status().links[peer]
+                    lambda one=one, peer=peer: "begin with different commands" in one.node.status().links[peer]
                 )
             assert (await client.submit(b"a")).reply == b"2"
 
@@ -78,7 +78,7 @@ async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path:
             link.write(encode_frame(Kind.WELCOME, msgspec.structs.replace(theirs, lineage=ANOTHER)))
             assert await is_dropped(link)
         (reason,) = [line["reason"] for line in lines if line["event"] == "link_refused"]
-        assert "did not begin with the same command" in reason
+        assert "begin with different commands" in reason
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
@@ -95,7 +95,7 @@ async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path:
             await eventually(lambda: link.lineage == ANOTHER)
         greeting = hello_of(cluster[3], lineage=Lineage(b"a third command."))
         other, welcome = await say_hello(cluster[1], greeting)
-        assert "n4 have logs that did not begin with the same command" in welcome.refusal
+        assert "n4 have logs that begin with different commands" in welcome.refusal
         assert await is_dropped(other)
         assert not link.is_closed
         cluster[1].node.applier.genesis = b"its own command."
@@ -151,7 +151,7 @@ async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for bring_in in (rejoin_directory, join_directory):
-            with pytest.raises(Refused, match=r"cannot join this cluster: .* did not begin with the same command"):
+            with pytest.raises(Refused, match=r"cannot join this cluster: .* begin with different commands"):
                 await bring_in(client, directory, "127.0.0.1:1")
             with pytest.raises(Refused, match="cannot join this cluster: n3 was founded with n1, n3, and n1 alone"):
                 await bring_in(client, founded_otherwise, "127.0.0.1:1")

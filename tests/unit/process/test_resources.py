@@ -86,7 +86,7 @@ def said(error: ReplogError) -> str:
     assert isinstance(error, Lacking)
     assert error.exit_code == 3
     text = str(error)
-    assert "Nothing stored is at fault" in text
+    assert "The stored data is intact" in text
     assert "remove" not in text
     assert "dmesg" not in text
     assert "start the node" not in text
@@ -148,7 +148,7 @@ def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monke
     peers = KnownPeers(tmp_path)
     with monkeypatch.context() as broken:
         broken_open(broken, errno.EMFILE)
-        assert "can't be remembered at this moment" in peers.refusal_of(NodeId(2), b"2" * 16)
+        assert "can't be stored at this moment" in peers.refusal_of(NodeId(2), b"2" * 16)
     assert peers.refusal_of(NodeId(2), b"2" * 16) == ""
     assert "another incarnation" in KnownPeers(tmp_path).refusal_of(NodeId(2), b"3" * 16)
 
@@ -168,7 +168,7 @@ def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) ->
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
         assert "free some space" in said(raised.value)
-        assert "can't be remembered at this moment" in refusal
+        assert "can't be stored at this moment" in refusal
         opened().close()
 
 

@@ -131,7 +131,7 @@ def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
         nodes[0].on_transfer = lambda _request: NotLeader(NodeId(0), "")
         done = replog("leader", "transfer", "n3", "--endpoints", nodes[0].address, "--timeout", "0.3")
     assert done.code == 3
-    assert "the leader changed during the request, and n1 does not lead; try again." in done.err
+    assert "the leader changed during the request, and n1 is not the leader; try again." in done.err
 
 
 def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:

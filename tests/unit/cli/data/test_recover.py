@@ -13,7 +13,9 @@ from tests.unit.cli.conftest import Replog
 __all__ = ["left", "quick_path"]
 
 
-@pytest.mark.parametrize(("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("Older", 4, "right, if these")])
+@pytest.mark.parametrize(
+    ("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("Older", 4, "right, provided that these")]
+)
 def test_commands_that_fail_are_told(
     replog: Replog, quick_path: Path, left: Path, machine: str, failed: int, verdict: str
 ) -> None:

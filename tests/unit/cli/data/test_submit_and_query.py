@@ -95,7 +95,7 @@ def test_what_is_no_hexadecimal_is_refused(replog: Replog, word: str) -> None:
     """Nothing is sent."""
     done = replog("submit", "--hex", word)
     assert (done.code, done.out) == (2, "")
-    assert "is not hexadecimal; write two digits a byte" in done.err
+    assert "is not hexadecimal; write two digits per byte" in done.err
 
 
 @pytest.mark.parametrize("reply", [b"\x1b[2J", b"\xff", b"a\nb"])

@@ -159,7 +159,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
     write(file, members={"n1": "10.0.0.1:1", "n4": "10.0.0.4:1", "n5": "10.0.0.5:1"})
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
-    assert problem.startswith("members has no address of n2, n3, nor has the log in ")
+    assert problem.startswith("no address is known for n2, n3, either in members or in the log in ")
     assert "members names n4, n5, unknown to this node" in warnings(replog, file)[0]
 
 

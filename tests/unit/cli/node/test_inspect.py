@@ -166,9 +166,9 @@ def test_verify_finds_every_damaged_slot_and_says_what_each_means(replog: Replog
     damage(directory, b"needle 000028")
     before = (directory / LOG_FOLDER / DATA_FILE).read_bytes()
     chosen, accepted = findings(replog, directory)
-    assert "slot 7, known chosen" in chosen[0]
+    assert "slot 7, committed" in chosen[0]
     assert "fetches it from the others" in chosen[1]
-    assert "slot 28, not known chosen" in accepted[0]
+    assert "slot 28, not known to be committed" in accepted[0]
     assert "runs without a vote" in accepted[1]
     text = replog("verify", directory).out
     assert text.count("damaged  log/data.mdb: slot") == 2

@@ -63,9 +63,9 @@ def test_who_refuses_is_not_down() -> None:
     refused = [attrs.evolve(down(number, "it speaks TLS only"), is_refusing=True) for number in (1, 2, 3)]
     report = judged(*refused)
     assert (report.verdict, report.can_write) == ("refused", False)
-    assert report.summary == "3 of 3 voters can't be asked from here, so nobody can say whether writes work"
+    assert report.summary == "3 of 3 voters cannot be queried from here, so it is unknown whether writes work"
     (step,) = report.next_steps
-    assert step.startswith("n1 and n2 and n3 can't be asked: it speaks TLS only; see ")
+    assert step.startswith("n1 and n2 and n3 cannot be queried: it speaks TLS only; see ")
     assert judged(refused[0], down(2), down(3)).verdict == "no_quorum", "with the one that refuses it is none either"
     assert judged(up(1), up(2), refused[2]).summary.startswith("2 of 3 voters up, n1 leads, writes OK")
 
@@ -181,7 +181,7 @@ def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
     second = up(2, is_voting=False, problem="its journal is damaged")
     for first in (up(1), down(1)):
         step = judged(first, second, silent).next_steps[-1]
-        assert step.endswith("; too few voters are left that trust their disks: see `replog recover survey`.")
+        assert step.endswith("; too few voters with intact disks are left: see `replog recover survey`.")
     alone = up(1, is_voting=False, problem="its disk was set back")
     assert (
         judged(alone, voters=1).next_steps[-1]
@@ -200,7 +200,7 @@ def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
     followers = [up(number, links={"n1": "", other: ""}) for number, other in ((2, "n3"), (3, "n2"))]
     report = judged(down(1, "timed out"), *followers)
     assert (report.verdict, report.can_write) == ("degraded", False)
-    assert report.summary == "2 of 3 voters reached, n1 leads, by n2's and n3's word, and can't be reached from here"
+    assert report.summary == "2 of 3 voters reached, n1 leads, according to n2 and n3, and can't be reached from here"
     (step,) = report.next_steps
     assert step.startswith(
         "n1 runs, since n2 and n3 hear it, and can't be reached from here (timed out): check the network"
@@ -213,11 +213,11 @@ def test_a_quorum_that_only_the_asker_does_not_reach_is_hidden() -> None:
     """One follower answers, and hears the others."""
     report = judged(down(1), up(2, links={"n1": "", "n3": ""}), down(3))
     assert (report.verdict, exit_code(report)) == ("hidden", ExitCode.UNREACHABLE)
-    assert report.summary == "2 of 3 voters can't be asked from here, n1 leads, by n2's word"
+    assert report.summary == "2 of 3 voters cannot be queried from here, n1 leads, according to n2"
     assert len(report.next_steps) == 2
     assert judged(down(1), up(2, links={"n1": "", "n3": "x"}), down(3), voters=5).verdict == "no_quorum"
     leader = judged(up(1, links={"n2": "", "n3": ""}), down(2), down(3))
-    assert leader.summary == "2 of 3 voters can't be asked from here, n1 leads, by its own word"
+    assert leader.summary == "2 of 3 voters cannot be queried from here, n1 leads, according to itself"
 
 
 def test_where_all_others_are_full_the_leader_must_not_fail() -> None:
@@ -341,7 +341,7 @@ def test_a_lag_that_does_not_move_is_named() -> None:
     """However small it is."""
     report = judged(up(1), up(2), up(3, applied_through=1_204_069, is_stuck=True))
     assert report.verdict == "degraded"
-    assert "n3 is 242 slots behind and does not move" in report.summary
+    assert "n3 is 242 slots behind and not catching up" in report.summary
     assert judged(up(1), up(2), up(3, applied_through=1_204_069)).verdict == "healthy"
 
 
@@ -362,7 +362,7 @@ def test_states_without_a_majority_are_a_verdict_of_their_own() -> None:
     """Writes go on, but no answer can be trusted, and that is what the first word says."""
     report = judged(*(up(node, is_contradicted=True, problem="its state differs from n9's") for node in (1, 2, 3)))
     assert (report.verdict, report.can_write) == ("contradicted", True)
-    assert "n1 and n2 and n3 can't say whose state is right: no answer can be trusted" in report.summary
+    assert "n1 and n2 and n3 cannot tell which state is correct: no answer can be trusted" in report.summary
     assert "the replicas contradict" in report.next_steps[0]
     assert exit_code(report) == ExitCode.BUG
 
@@ -373,7 +373,7 @@ def test_two_contradict_while_the_third_is_down() -> None:
     assert (report.verdict, exit_code(report)) == ("contradicted", ExitCode.BUG)
     alone = judged(up(1, is_contradicted=True), down(2), down(3))
     assert (alone.verdict, exit_code(alone)) == ("no_quorum", ExitCode.UNREACHABLE)
-    assert alone.summary.endswith("n1 can't say whose state is right: no answer can be trusted")
+    assert alone.summary.endswith("n1 cannot tell which state is correct: no answer can be trusted")
     assert "the replicas contradict" in alone.next_steps[0]
 
 
@@ -391,7 +391,7 @@ def test_log_time_that_waits_for_the_clocks_is_no_trouble() -> None:
     assert report.verdict == "healthy"
     (step,) = report.next_steps
     assert step.startswith("log time is 2.0 h ahead of the clocks")
-    assert "by itself in about 20.0 h" in step
+    assert "they catch up in about 20.0 h" in step
 
 
 def test_ballots_of_changed_members_are_compared() -> None:

@@ -117,7 +117,7 @@ async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
     with fake_cluster(3) as nodes:
         report = await survey([nodes[0].address, wrong], timeout_s=5.0)
     assert report.summary == (
-        f"3 of 3 voters up, n1 leads, writes OK, survives 1 failure, {wrong} is no member's address"
+        f"3 of 3 voters up, n1 leads, writes OK, survives 1 failure, {wrong} is not a member's address"
     )
     assert report.next_steps == (
         f"take {wrong} out of the endpoints (--endpoints, REPLOG_ENDPOINTS), or let nodes join there (`replog join`).",
@@ -141,7 +141,7 @@ async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() ->
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
         report = await survey([nodes[0].address, outside], timeout_s=5.0)
-    assert "no member's address" not in report.summary
+    assert "not a member's address" not in report.summary
     assert f"unless n3 is there: take {outside} out of the endpoints" in " ".join(report.next_steps)
 
 
@@ -276,7 +276,7 @@ async def test_a_second_look_tells_whether_a_node_moves() -> None:
         nodes[2].on_asked = lambda: nodes[2].status.update(applied_through=nodes[2].status["applied_through"] + 1)
         report = await survey([nodes[0].address], timeout_s=5.0)
     assert [member.is_stuck for member in report.members] == [False, True, False]
-    assert "n2 is 113 slots behind and does not move" in report.summary
+    assert "n2 is 113 slots behind and not catching up" in report.summary
 
 
 async def test_what_the_nodes_hear_is_judged() -> None:

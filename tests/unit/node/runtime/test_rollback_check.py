@@ -108,7 +108,7 @@ def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since
         PeerOpened(leader.number, EMPTY_WATERMARK), 2.0
     )  # it was started again, before anybody answered
     assert following.suspected_rollbacks
-    with pytest.raises(SetBack, match="its log went to slot"):
+    with pytest.raises(SetBack, match="its log had reached slot"):
         following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
 
 

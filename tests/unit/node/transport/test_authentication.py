@@ -260,7 +260,7 @@ async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
 async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Path) -> None:
     """By a node that wants it; and a node without says so to a program that has it."""
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
-        with pytest.raises(Refused, match="this node speaks TLS only: show it a certificate"):
+        with pytest.raises(Refused, match="this node requires TLS: present a client certificate"):
             await dial(cluster[1].address, b"", "", timeout_s=DEADLINE_S)
     async with stage(tmp_path, count=1) as plain:
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
@@ -278,7 +278,7 @@ async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, c
             report = await survey(endpoints, timeout_s=DEADLINE_S, tls=tls)
             assert (report.verdict, len(report.members), len(report.next_steps)) == ("refused", 1, 1)
             assert why in report.next_steps[0]
-        with pytest.raises(Unavailable, match="this node speaks TLS only"):
+        with pytest.raises(Unavailable, match="this node requires TLS"):
             await ask_cluster(endpoints)
 
 

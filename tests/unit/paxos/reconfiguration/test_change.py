@@ -171,7 +171,7 @@ def test_each_refusal_has_its_sentence() -> None:
 
     refusal = follower.change_members(voters)
     assert refusal is not None
-    assert "does not lead" in refusal.reason
+    assert "is not the leader" in refusal.reason
     assert "has version 1, not 2" in reason(voters, if_version=2)
     assert "at least one voter" in reason(())
     assert "both a voter and a learner" in reason(voters, (N3,))

@@ -137,7 +137,7 @@ def test_a_copy_may_rejoin_and_may_not_start(directory: Path) -> None:
 def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
     """Each with its sentence, and nothing is changed."""
     used = open_directory(directory)
-    with pytest.raises(Refused, match="held by this very process"):
+    with pytest.raises(Refused, match="already held by this process"):
         RejoiningDirectory(directory)
     used.close()
     with pytest.raises(Refused, match="not a data directory"):

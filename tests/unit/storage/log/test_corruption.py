@@ -124,14 +124,14 @@ def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_star
     assert "the identity record fails its checksum" in recover(directory).damaged_reason
     path = directory / "identity"
     path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(Damaged, match="the identity file beside it is corrupt too"):
+    with pytest.raises(Damaged, match="the identity file is corrupt too"):
         recover(directory)
 
 
 def test_an_acceptance_that_vanished_costs_the_vote(directory: Path) -> None:
     """A missing record leaves no bad checksum behind; the unchosen sum misses it."""
     tamper(directory, lambda transaction, slots: transaction.delete(slot_key(11), db=slots))
-    assert "the 3 acceptances above slot 8 are not the 4" in recover(directory).damaged_reason
+    assert "the 3 accepted values above slot 8 are not the 4" in recover(directory).damaged_reason
 
 
 def test_an_older_acceptance_that_came_back_costs_the_vote(directory: Path) -> None:

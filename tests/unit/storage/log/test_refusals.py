@@ -159,7 +159,7 @@ def test_a_directory_that_may_not_be_read_lacks_a_permission(
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
     monkeypatch.setattr(Path, call, refuse)
-    with pytest.raises(Lacking, match=r"Permission denied.*Nothing stored is at fault"):
+    with pytest.raises(Lacking, match=r"Permission denied.*The stored data is intact"):
         open_directory(directory)
 
 
@@ -207,7 +207,7 @@ def test_a_log_of_another_directory_is_refused(directory: Path, tmp_path: Path, 
     text = refusal(directory, StorageError)
     assert str(directory / LOG_FOLDER / DATA_FILE) in text
     assert cluster.hex() in text
-    assert "never start the mixture" in text
+    assert "never start a node from mixed files" in text
 
 
 def test_a_directory_of_another_format_names_both_versions(directory: Path) -> None:
@@ -310,7 +310,7 @@ def test_a_directory_in_use_names_the_process_that_uses_it(directory: Path) -> N
 def test_a_directory_in_use_here_names_no_other_process(directory: Path) -> None:
     """Who is told to stop that process would stop his own."""
     held = open_directory(directory)
-    assert "is held by this very process" in refusal(directory, Refused)
+    assert "is already held by this process" in refusal(directory, Refused)
     held.close()
     start(directory)
 

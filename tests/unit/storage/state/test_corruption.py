@@ -206,7 +206,7 @@ def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Pat
         file.seek(at)
         file.write((lower - 2).to_bytes(2, "little"))
     (error,) = scrubbed(store)[0]
-    assert f"page {leaf} of the data tree has invalid record offsets" in str(error)
+    assert f"page {leaf} of LMDB's data tree has invalid record offsets" in str(error)
     assert "remove" in str(error)
 
 

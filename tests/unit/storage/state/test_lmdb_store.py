@@ -125,7 +125,7 @@ def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> 
     older = numbers.index(min(numbers))
     data[older * 4096 + 144 + 1] ^= 1
     (path / "data.mdb").write_bytes(data)
-    with pytest.raises(Damaged, match="no sequence of writes leaves behind"):
+    with pytest.raises(Damaged, match="they must be consecutive"):
         open_store(path)
 
 
@@ -653,7 +653,7 @@ def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> N
     with reader_beside(path) as child:
         fill(store, 5000, 2)
         assert child.communicate("\n")[0].split() == [own.name.hex(), "1", digest]
-    with pytest.raises(StorageError, match="from another one"), open_snapshot_read_only(path):
+    with pytest.raises(StorageError, match="from another process"), open_snapshot_read_only(path):
         pass
     store.close()
 

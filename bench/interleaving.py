@@ -26,8 +26,8 @@ from replog.cli_kit import note
 from .child_process import precise_cpu_s
 from .cluster_pool import Setup
 from .errors import ChildFailed
+from .load.burst_runner import SliceRunner, open_slice_runner
 from .load.measurement import Measurement, Series
-from .load.slices import SliceRunner, open_slice_runner
 from .partial_results import keep_partial_results
 from .progress import Step, progress
 from .rounds import Cell, Outcome

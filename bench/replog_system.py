@@ -14,10 +14,10 @@ import replog
 
 from .child_process import free_ports, python_command, started
 from .errors import ChildFailed
+from .load.burst_runner import GeneratorCommand
+from .load.generator_events import During, follow_window
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
-from .load.slices import GeneratorCommand
-from .load.window import During, follow_window
 from .report.machine import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
 

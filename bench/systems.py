@@ -12,10 +12,10 @@ from pathlib import Path
 import attrs
 
 from .errors import BenchError
+from .load.burst_runner import GeneratorCommand
+from .load.generator_events import During
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
-from .load.slices import GeneratorCommand
-from .load.window import During
 
 
 @attrs.frozen

@@ -28,7 +28,7 @@ def plot(
         figures: Directory for the charts; defaults to `figures` in --results.
         json: Print the charts' paths as one JSON object.
     """
-    from bench.report.charts import comparison, faults, growth, steady
+    from bench.report.charts import comparison, faults, growth, soak
     from bench.report.charts.style import save
 
     contents = [read_result(path) for path in files] or list(latest_results(results).values())
@@ -39,7 +39,7 @@ def plot(
         "recovery": growth.recovery_charts,
         "latency": growth.latency_charts,
         "throughput": growth.throughput_charts,
-        "steady": steady.charts,
+        "steady": soak.charts,
     }
     paths = []
     for content in contents:

@@ -15,7 +15,7 @@ from bench.run_options import Names, RunOptions
 from replog.cli_kit import ExitCode, note
 
 from .codec import codec
-from .compare import COMPARE_OPTIONS, compare
+from .compare_systems import COMPARE_OPTIONS, compare
 from .cost import cost
 from .failover import failover
 from .latency import latency
@@ -24,7 +24,7 @@ from .plot import plot
 from .reads import reads
 from .recovery import recovery
 from .scale import scale
-from .steady import steady
+from .soak import steady
 from .storage import storage
 from .throughput import throughput
 

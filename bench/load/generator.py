@@ -2,8 +2,8 @@
 
     python -m bench.load.generator --endpoints HOST:PORT,... --outstanding 256 --connections 16 --seconds 6 ...
 
-It measures once and prints the JSON lines described in ``bench.load.window``. With ``--slices`` it stays connected and
-runs a short burst of load for each request on stdin, as described in ``bench.load.slices``.
+It measures once and prints the JSON lines of ``generator_events``. With ``--slices`` it stays connected and
+runs a short burst of load for each request on stdin, as described in ``bench.load.burst_runner``.
 """
 
 from __future__ import annotations

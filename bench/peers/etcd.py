@@ -16,10 +16,10 @@ import trio
 
 from bench.child_process import Child, free_ports, started
 from bench.errors import ChildFailed
+from bench.load.burst_runner import GeneratorCommand
+from bench.load.generator_events import During
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
-from bench.load.slices import GeneratorCommand
-from bench.load.window import During
 from bench.systems import Cluster, Host, System
 
 from .generators import built_path, generator_command, measure_with, missing_parts, package_version, program_version

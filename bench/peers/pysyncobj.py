@@ -17,9 +17,9 @@ import trio
 
 from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import ChildFailed
+from bench.load.generator_events import During, follow_window
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
-from bench.load.window import During, follow_window
 from bench.systems import Cluster, Host, System
 
 _START_S_MAX = 30.0

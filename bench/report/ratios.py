@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from bench.intervals import CONFIDENCE, Ratio
+from bench.confidence_intervals import CONFIDENCE, Ratio
 from replog.cli_kit import new_table, print_line, print_table
 
 from .tables import number

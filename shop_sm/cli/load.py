@@ -24,7 +24,7 @@ from replog.cli_kit import (
 from replog.errors import ConfigError
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import IDENTIFIER_WORDS, is_identifier
-from shop_sm.tools.cdnow import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
+from shop_sm.tools.cdnow_dataset import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
 from shop_sm.tools.importer import OUTSTANDING, WINDOW, Loader, Progress
 
 from .connection import open_shop

@@ -36,7 +36,7 @@ def webhooks(
     """
     from shop_sm.replicas import wait_for_replicas
     from shop_sm.web.services.retrying_client import RetryingShop
-    from shop_sm.web.services.webhooks import WebhookSender, signing_key
+    from shop_sm.web.services.webhook_sender import WebhookSender, signing_key
 
     if not re.match("https?://[^/]", url):
         raise ConfigError(f"{url!r} is not an HTTP or HTTPS URL; write it like https://example.com/events")

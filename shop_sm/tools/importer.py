@@ -18,7 +18,7 @@ from shop_sm.client import ShopClient
 from shop_sm.commands import AdjustStock, SingleCommand
 from shop_sm.results import AdjustmentDiffers, RefundOwed, Refusal, SingleResult
 
-from .cdnow import Import
+from .cdnow_dataset import Import
 
 OUTSTANDING = 256
 WINDOW = 4_096

@@ -2,7 +2,7 @@
  *
  * Speaks the protocol of all load generators here (bench/generator.py): options on the command line, JSON lines on
  * stdout: "began" when the measured window opens, "ended" when it closes, and one "result".
- * With --slices it runs one window for each line on stdin (bench/load/slices.py).
+ * With --slices it runs one window for each line on stdin (bench/load/burst_runner.py).
  * Each operation's completion starts the next one, so no thread ever waits for an answer: this is the client's best.
  */
 #include <getopt.h>

@@ -19,7 +19,7 @@ from shop_sm.commands import AdjustStock, OpenFeed
 from shop_sm.web.server import listening
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
-from shop_sm.web.services.webhooks import WebhookSender, post, signing_key
+from shop_sm.web.services.webhook_sender import WebhookSender, post, signing_key
 
 from .visiting import Town
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bench.commands.compare import _gaps, _ratios
+from bench.commands.compare_systems import _gaps, _ratios
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan

@@ -14,13 +14,13 @@ import trio
 import trio.testing
 
 from bench.cluster_pool import Setup
+from bench.confidence_intervals import paired
 from bench.errors import ChildFailed
 from bench.interleaving import Interleaved, measure_interleaved, round_orders, split_rounds
-from bench.intervals import paired
+from bench.load.burst_runner import GeneratorCommand, wait_until_quiet
+from bench.load.generator_events import During
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
-from bench.load.slices import GeneratorCommand, wait_until_quiet
-from bench.load.window import During
 from bench.rounds import Cell
 from bench.run_options import RunOptions
 from bench.systems import Cluster, Host, System

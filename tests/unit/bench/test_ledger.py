@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bench.commands.steady import _complaints
+from bench.commands.soak import _complaints
 from bench.load.counter_checker import Ledger
 from bench.load.plan import LoadPlan
 from bench.scenarios.endurance import Endurance

@@ -15,7 +15,7 @@ from matplotlib.figure import Figure  # noqa: E402
 from bench.interpreter import this_build  # noqa: E402
 from bench.peers.catalogue import PEERS  # noqa: E402
 from bench.replog_system import Replog  # noqa: E402
-from bench.report.charts import comparison, faults, steady  # noqa: E402
+from bench.report.charts import comparison, faults, soak  # noqa: E402
 from bench.report.charts.captions import rounds_line  # noqa: E402
 from bench.report.charts.labels import Label, place_labels  # noqa: E402
 from bench.report.charts.style import LIGHT, SYSTEM_TITLES, Chart  # noqa: E402
@@ -184,7 +184,7 @@ def steady_facts(servers: int = 3) -> dict[str, Any]:
 def test_the_long_run_shows_every_replica_and_its_absence() -> None:
     """End labels do not overlap, downtime leaves a gap in a line, and the caption reports the checks."""
     settings = {"clients": 1_024, "connections": 16, "value_bytes": 175, "replicas": 3}
-    figure = chart(steady.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)
+    figure = chart(soak.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)
     figure.draw_without_rendering()
     memory = figure.axes[2]
     for axes in figure.axes[2:5]:  # its own memory, resident memory, files

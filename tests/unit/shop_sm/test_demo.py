@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from shop_sm.cli.demo import Outcome, ReplicaSummary
-from shop_sm.tools.cdnow import KnownTotals, read_purchases, sample_file, totals_of
+from shop_sm.tools.cdnow_dataset import KnownTotals, read_purchases, sample_file, totals_of
 
 KNOWN = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=24_409_194)
 DEADLINE_S = 120

@@ -1,9 +1,9 @@
 // Package closed_loop is what the load generators in Go share: what they are asked for, what they note down while the
 // window is open, and what they report.
 //
-// It speaks the protocol of all load generators here (bench/load/window.py): options on the command line, JSON lines
+// It speaks the protocol of all load generators here (bench/load/generator_events.py): options on the command line, JSON lines
 // on stdout: "began" when the measured window opens, "ended" when it closes, and one "result".
-// With -slices it runs one window for each line on stdin (bench/load/slices.py).
+// With -slices it runs one window for each line on stdin (bench/load/burst_runner.py).
 package closed_loop
 
 import (

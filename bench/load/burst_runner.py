@@ -2,7 +2,7 @@
 
 Every generator supports this with ``--slices``. It connects, pauses its callers and prints ``{"event": "ready"}``. It
 then reads lines of the form ``RAMP_S SECONDS`` from stdin. For each line it starts the callers, waits ``RAMP_S``, and
-measures for ``SECONDS``, printing the events described in ``bench.load.window``. It then pauses the callers, waits for
+measures for ``SECONDS``, printing the events of ``generator_events``. It then pauses the callers, waits for
 the operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation of the slice,
 including the unmeasured ones.
 """
@@ -21,10 +21,10 @@ import trio
 from bench.child_process import Child, precise_cpu_s, started
 from bench.errors import ChildFailed
 
+from .generator_events import STARTING_S_MAX
 from .latencies import Latencies
 from .measurement import Measurement
 from .plan import LoadPlan
-from .window import STARTING_S_MAX
 
 _QUIET_CHECK_S = 0.025
 _QUIET_CORES = 0.15

@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from bench import intervals
+from bench import confidence_intervals
+from bench.confidence_intervals import Ratio, estimate_ratio, paired, t_critical
 from bench.interleaving import round_orders, split_rounds
-from bench.intervals import Ratio, estimate_ratio, paired, t_critical
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
@@ -39,7 +39,7 @@ def simulate(seed: int, true_ratio: float, *, instance_bias: float) -> Ratio:
                 now_s += 0.55
                 speed = 2 ** (0.5 * math.sin(2 * math.pi * now_s / 40)) * rng.lognormvariate(0, 0.05)
                 slices[side].append(one_slice(round(rates[side] * speed), instance, number))
-    return estimate_ratio(paired(*slices), intervals.throughput)
+    return estimate_ratio(paired(*slices), confidence_intervals.throughput)
 
 
 @pytest.mark.parametrize(("degrees", "bound"), [(1, 12.706), (2, 4.303), (5, 2.571), (9, 2.262), (30, 2.042)])
@@ -61,7 +61,7 @@ def test_five_percent_is_detected_under_drift(true_ratio: float, verdict: str) -
 
 
 def test_one_instance_gives_no_interval_however_many_slices_it_has() -> None:
-    ratio = estimate_ratio([(one_slice(200), one_slice(100))] * 30, intervals.throughput)
+    ratio = estimate_ratio([(one_slice(200), one_slice(100))] * 30, confidence_intervals.throughput)
     assert ratio.as_json("rate") == {"rate": 2.0, "rate_interval": None, "rate_verdict": "no interval"}
 
 
@@ -73,20 +73,22 @@ def test_a_slice_without_a_partner_is_left_out() -> None:
 
 def test_a_stall_that_fills_a_slice_counts() -> None:
     pairs = [(one_slice(0), one_slice(100)), (one_slice(100), one_slice(100))]
-    assert estimate_ratio(pairs, intervals.throughput).value == pytest.approx(0.5)
+    assert estimate_ratio(pairs, confidence_intervals.throughput).value == pytest.approx(0.5)
     assert Series([own for own, _ in pairs]).cpu_us_per_op == pytest.approx(15_000)
 
 
-@pytest.mark.parametrize("metric", [intervals.throughput, intervals.p50_latency, intervals.total_cpu])
-def test_a_system_that_answered_nothing_gives_no_ratio(metric: intervals.Metric) -> None:
+@pytest.mark.parametrize(
+    "metric", [confidence_intervals.throughput, confidence_intervals.p50_latency, confidence_intervals.total_cpu]
+)
+def test_a_system_that_answered_nothing_gives_no_ratio(metric: confidence_intervals.Metric) -> None:
     assert estimate_ratio([(one_slice(100), one_slice(0))], metric).as_json("x")["x"] is None
 
 
 def test_latency_and_cpu_are_ours_divided_by_theirs() -> None:
     pairs = [(one_slice(400, latency_us=100), one_slice(100, latency_us=200))]
-    for metric in (intervals.p50_latency, intervals.p99_latency):
+    for metric in (confidence_intervals.p50_latency, confidence_intervals.p99_latency):
         assert estimate_ratio(pairs, metric).value == pytest.approx(0.5)
-    for metric in (intervals.server_cpu, intervals.client_cpu, intervals.total_cpu):
+    for metric in (confidence_intervals.server_cpu, confidence_intervals.client_cpu, confidence_intervals.total_cpu):
         assert estimate_ratio(pairs, metric).value == pytest.approx(0.25)
 
 

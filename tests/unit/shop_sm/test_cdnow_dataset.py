@@ -11,19 +11,19 @@ from hypothesis import strategies as st
 
 from shop_sm.commands import AdjustStock, PayOrder, PlaceOrder, PutProduct
 from shop_sm.results import BatchDone, Refusal
-from shop_sm.tools import cdnow
+from shop_sm.tools import cdnow_dataset
 
 from .shop_under_test import ShopUnderTest
 
 
-def sample() -> list[cdnow.Purchase]:
-    with cdnow.sample_file() as path:
-        return cdnow.read_purchases(path)
+def sample() -> list[cdnow_dataset.Purchase]:
+    with cdnow_dataset.sample_file() as path:
+        return cdnow_dataset.read_purchases(path)
 
 
 def test_the_sample_sums_to_what_is_known() -> None:
     """6,919 orders of 2,357 customers: 16,479 CDs for 244,091.94 dollars."""
-    assert cdnow.totals_of(sample()) == cdnow.SAMPLE_TOTALS
+    assert cdnow_dataset.totals_of(sample()) == cdnow_dataset.SAMPLE_TOTALS
 
 
 def test_equal_lines_are_different_orders() -> None:
@@ -31,14 +31,14 @@ def test_equal_lines_are_different_orders() -> None:
     purchases = sample()
     contents = Counter((p.customer, p.day, p.units, p.cents) for p in purchases)
     assert any(count > 1 for count in contents.values())
-    imported = cdnow.Import("sample", purchases)
+    imported = cdnow_dataset.Import("sample", purchases)
     assert len({imported.order_id(purchase) for purchase in purchases}) == len(purchases)
 
 
 @given(units=st.integers(1, 10_000), cents=st.integers(0, 10**9))
 def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int) -> None:
     """Pieces and money of the lines are the order's own, whatever they are."""
-    parts = cdnow.split_price(cdnow.Purchase(line=1, customer="1", day=1, units=units, cents=cents))
+    parts = cdnow_dataset.split_price(cdnow_dataset.Purchase(line=1, customer="1", day=1, units=units, cents=cents))
     assert sum(quantity for _, quantity in parts) == units
     assert sum(price * quantity for price, quantity in parts) == cents
     assert len(parts) <= 2
@@ -47,7 +47,7 @@ def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int
 
 def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
     """Stock booked and pieces ordered are equal for each product."""
-    imported = cdnow.Import("sample", sample())
+    imported = cdnow_dataset.Import("sample", sample())
     stock = {c.sku: c.delta for c in imported.catalogue() if isinstance(c, AdjustStock)}
     wanted: Counter[str] = Counter()
     for purchase in imported.purchases:
@@ -60,7 +60,7 @@ def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
 
 def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
     """Loaded twice over, 500 orders show the file's totals, an empty stock and no violation."""
-    imported = cdnow.Import("sample", sample()[:500])
+    imported = cdnow_dataset.Import("sample", sample()[:500])
     shop = ShopUnderTest()
     for _ in range(2):
         for command in (*imported.catalogue(), *imported.customers()):
@@ -71,8 +71,8 @@ def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
             assert not any(isinstance(one, Refusal) for one in result.results), result
     totals = shop.totals()
     (row,) = totals.currencies
-    shown = cdnow.KnownTotals(row.orders, totals.customer_count, row.units, row.revenue_minor)
-    assert shown == cdnow.totals_of(imported.purchases)
+    shown = cdnow_dataset.KnownTotals(row.orders, totals.customer_count, row.units, row.revenue_minor)
+    assert shown == cdnow_dataset.totals_of(imported.purchases)
     for command in imported.catalogue():
         if isinstance(command, PutProduct):
             assert shop.stock(command.sku)[:2] == (0, 0)
@@ -83,10 +83,12 @@ def test_both_kinds_of_file_are_read(tmp_path: Path) -> None:
     """The master file has a header and one customer column, the sample two and none."""
     path = tmp_path / "orders.txt"
     path.write_bytes(b" customer_id  date number_of_cds  dollar_value\r\n 00001 19970101  1   11.77\r\n")
-    expected = cdnow.Purchase(line=2, customer="00001", day=9_862, units=1, cents=1_177)
-    assert cdnow.read_purchases(path) == [expected]
+    expected = cdnow_dataset.Purchase(line=2, customer="00001", day=9_862, units=1, cents=1_177)
+    assert cdnow_dataset.read_purchases(path) == [expected]
     path.write_text(" 00004 0001 19970101  2   29.33\n")
-    assert cdnow.read_purchases(path)[0] == cdnow.Purchase(line=1, customer="00004", day=9_862, units=2, cents=2_933)
+    assert cdnow_dataset.read_purchases(path)[0] == cdnow_dataset.Purchase(
+        line=1, customer="00004", day=9_862, units=2, cents=2_933
+    )
 
 
 @pytest.mark.parametrize(
@@ -96,8 +98,8 @@ def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> 
     """Nothing is guessed: the error names the line."""
     path = tmp_path / "orders.txt"
     path.write_text(f"00001 19970101 1 1.00\n{line}\n")
-    with pytest.raises(cdnow.FileError, match="line 2"):
-        cdnow.read_purchases(path)
+    with pytest.raises(cdnow_dataset.FileError, match="line 2"):
+        cdnow_dataset.read_purchases(path)
 
 
 @pytest.mark.parametrize(
@@ -112,8 +114,8 @@ def test_a_file_that_is_no_plain_text_is_named_by_what_it_is(tmp_path: Path, dat
     """What an editor puts in unseen is said, with where it stands."""
     path = tmp_path / "orders.txt"
     path.write_bytes(data)
-    with pytest.raises(cdnow.FileError, match=words):
-        cdnow.read_purchases(path)
+    with pytest.raises(cdnow_dataset.FileError, match=words):
+        cdnow_dataset.read_purchases(path)
 
 
 @pytest.mark.parametrize("text", ["", "customer_id date number_of_cds dollar_value\n"])
@@ -121,12 +123,12 @@ def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: 
     """Whoever wrote it may have been interrupted."""
     path = tmp_path / "orders.txt"
     path.write_text(text)
-    with pytest.raises(cdnow.FileError, match="no order"):
-        cdnow.read_purchases(path)
+    with pytest.raises(cdnow_dataset.FileError, match="no order"):
+        cdnow_dataset.read_purchases(path)
 
 
 @pytest.mark.parametrize("date", ["19700101", "19600229", "21490607", "99991231"])
 def test_a_day_on_which_nothing_can_be_booked_stops_the_import(date: str) -> None:
     """The first of January 1970 is what programs write for no date; it would be booked on the day of the import."""
-    with pytest.raises(cdnow.FileError, match=f"line 7 is dated {date}"):
-        cdnow.parse_line(f"00001 {date}  1   11.77", 7)
+    with pytest.raises(cdnow_dataset.FileError, match=f"line 7 is dated {date}"):
+        cdnow_dataset.parse_line(f"00001 {date}  1   11.77", 7)

@@ -16,10 +16,10 @@ from typing import Any
 
 from .child_process import python_command, started
 from .errors import BenchError, ChildFailed
+from .load.burst_runner import GeneratorCommand, open_slice_runner
+from .load.generator_events import During
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
-from .load.slices import GeneratorCommand, open_slice_runner
-from .load.window import During
 from .replog_system import Replog, generator_args
 from .report.machine import git_commit
 from .systems import Cluster, Host, System

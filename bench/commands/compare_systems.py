@@ -9,11 +9,11 @@ from typing import Any
 import attrs
 import trio
 
-from bench import intervals
+from bench import confidence_intervals
 from bench.cluster_pool import Setup
+from bench.confidence_intervals import estimate_ratio, paired
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
 from bench.interpreter import this_build
-from bench.intervals import estimate_ratio, paired
 from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
 from bench.load_runner import described
@@ -35,10 +35,10 @@ _PEER_CONNECTIONS = 16
 _GAP_CLIENTS = 64
 _GAP_SECONDS = 4.0
 _METRICS = (
-    ("ours_ops_ratio", "throughput", intervals.throughput),
-    ("ours_p50_ratio", "p50 latency", intervals.p50_latency),
-    ("ours_p99_ratio", "p99 latency", intervals.p99_latency),
-    ("ours_cpu_ratio", "CPU/op", intervals.total_cpu),
+    ("ours_ops_ratio", "throughput", confidence_intervals.throughput),
+    ("ours_p50_ratio", "p50 latency", confidence_intervals.p50_latency),
+    ("ours_p99_ratio", "p99 latency", confidence_intervals.p99_latency),
+    ("ours_cpu_ratio", "CPU/op", confidence_intervals.total_cpu),
 )
 """The JSON key, the name in the table and the metric."""
 

@@ -11,13 +11,13 @@ import attrs
 import trio
 
 import replog
-from bench import intervals
-from bench.checkout_system import Checkout
+from bench import confidence_intervals
 from bench.cluster_pool import Setup
+from bench.confidence_intervals import Pair, estimate_ratio, paired
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
-from bench.intervals import Pair, estimate_ratio, paired
 from bench.load.plan import LoadPlan
 from bench.load_runner import described
+from bench.other_version import Checkout
 from bench.partial_results import exit_code
 from bench.report.ratios import print_background, print_ratios
 from bench.report.result_file import result_file
@@ -32,11 +32,11 @@ _LOADS = {
     "submit_many of 256": LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256),
 }
 _METRICS = (
-    ("rate_ratio", "throughput", intervals.throughput),
-    ("p50_ratio", "p50 latency", intervals.p50_latency),
-    ("p99_ratio", "p99 latency", intervals.p99_latency),
-    ("server_cpu_ratio", "server CPU/op", intervals.server_cpu),
-    ("client_cpu_ratio", "client CPU/op", intervals.client_cpu),
+    ("rate_ratio", "throughput", confidence_intervals.throughput),
+    ("p50_ratio", "p50 latency", confidence_intervals.p50_latency),
+    ("p99_ratio", "p99 latency", confidence_intervals.p99_latency),
+    ("server_cpu_ratio", "server CPU/op", confidence_intervals.server_cpu),
+    ("client_cpu_ratio", "client CPU/op", confidence_intervals.client_cpu),
 )
 """The JSON key, the name in the table and the metric."""
 

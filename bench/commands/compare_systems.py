@@ -109,7 +109,7 @@ def compare(
                 missing=selected.missing,
                 instances=instances,
                 ramp_s=RAMP_S,
-                confidence=intervals.CONFIDENCE,
+                confidence=confidence_intervals.CONFIDENCE,
             ),
             series=outcome.series,
             facts=[each.as_json() for each in strikes],

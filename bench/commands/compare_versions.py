@@ -80,7 +80,7 @@ def against(
             results=options.results,
             data=folder,
             settings=options.settings(
-                checkout=other.root.name, instances=instances, ramp_s=RAMP_S, confidence=intervals.CONFIDENCE
+                checkout=other.root.name, instances=instances, ramp_s=RAMP_S, confidence=confidence_intervals.CONFIDENCE
             ),
             series=outcome.series,
             facts=facts,

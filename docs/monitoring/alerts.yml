@@ -1,5 +1,5 @@
 # Alerts for a replog cluster. All nodes of one cluster are scraped under one job.
-# `promtool test rules alerts_test.yml` runs their tests; docs/OPERATING.md says what to do in each case.
+# `promtool test rules alerts_test.yml` runs their tests. Each alert's `next` annotation says what to do.
 groups:
   - name: replog
     rules:
@@ -10,40 +10,40 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no node answers"
-          next: "Start the nodes; their logs say why they ended. If they run, Prometheus does not reach their admin addresses."
+          summary: "{{ $labels.job }}: no node is reachable"
+          next: "Start the nodes; their logs say why they exited. If they are running, Prometheus cannot reach their admin addresses."
 
       - alert: ReplogWritesStall
         expr: max by (job) (replog_oldest_proposal_seconds) > 10
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: commands have waited for a quorum's votes for {{ $value | humanizeDuration }}"
-          next: "Voters that answer may be unable to write: replog status and the other alerts say whose disk is full or hangs."
+          summary: "{{ $labels.job }}: commands have waited {{ $value | humanizeDuration }} for a quorum's votes"
+          next: "Reachable voters may be unable to write. Run replog status to find the full or stalled disk."
 
       - alert: ReplogNoLeader
         expr: max by (job) (replog_has_leader * replog_has_quorum) == 0  # a leader that is cut off may not know it yet
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: nobody leads, commands wait"
-          next: "replog status says which nodes are missing or do not hear each other."
+          summary: "{{ $labels.job }}: there is no leader, so writes are blocked"
+          next: "Run replog status to see which nodes are down or cannot connect to each other."
 
       - alert: ReplogNoQuorum
         expr: max by (job) (replog_has_quorum) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no node reaches a quorum, commands and linearizable reads wait"
-          next: "Bring back nodes or the links between them; nothing acknowledged is lost."
+          summary: "{{ $labels.job }}: no node reaches a quorum, so writes and linearizable reads are blocked"
+          next: "Restart the missing nodes or repair the network. No acknowledged command is lost."
 
       - alert: ReplogNodeDown
         expr: up == 0 and on (job) group by (job) (last_over_time(replog_build_info[1d]))
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          next: "Start it again; its log says why it ended."
+          summary: "{{ $labels.instance }} is down"
+          next: "Restart the node. Its log says why it exited."
 
       - alert: ReplogOneFailureAway
         expr: |
@@ -54,22 +54,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: one more failure stops writes"
-          next: "replog status names the voters that are missing."
+          next: "Run replog status to see which voters are missing."
 
       - alert: ReplogLeaderFlapping
         expr: sum by (job) (increase(replog_ballots_won_total[15m])) >= 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: leadership moved {{ $value | humanize }} times in 15 minutes"
-          next: "Look for a slow disk, a busy machine or a bad link: `stepped_down` in the logs has the reason."
+          summary: "{{ $labels.job }}: the leader changed {{ $value | humanize }} times in 15 minutes"
+          next: "Look for a slow disk, an overloaded host or a bad network. The stepped_down log event gives the reason."
 
       - alert: ReplogBehind
         expr: replog_apply_behind_seconds > 10
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not keep up with the others"
-          next: "It is too slow for the load, or still catches up after a start."
+          summary: "{{ $labels.instance }} is lagging behind the other nodes"
+          next: "Check whether it is still catching up after a restart. Otherwise it is too slow for the load."
 
       - alert: ReplogNeedsStateSoon
         expr: |
@@ -79,8 +79,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} needs the whole state soon, or does by now: what it lacks leaves the log of {{ $labels.instance }}"
-          next: "Raise [node] log_tail_slots and log_tail_bytes if this comes again under load."
+          summary: "{{ $labels.node }} is about to need a snapshot: {{ $labels.instance }} is compacting the slots that it lacks"
+          next: "If this recurs under load, raise [node] log_tail_slots and log_tail_bytes."
 
       - alert: ReplogCatchUpImpossible
         expr: |
@@ -88,8 +88,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the log forgets nearly as fast as a node fetches the state; one that was away may never catch up"
-          next: "Raise [node] log_tail_slots and log_tail_bytes, or bring nodes back while there is little load."
+          summary: "{{ $labels.job }}: the log is compacted almost as fast as a snapshot installs, so a returning node may never catch up"
+          next: "Raise [node] log_tail_slots and log_tail_bytes, or bring nodes back while the load is low."
 
       - alert: ReplogSlowDisk
         expr: |
@@ -97,8 +97,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its disk takes {{ $value | humanizeDuration }} to make a write durable"
-          next: "Look at what else uses the disk; a slow follower costs nothing, a slow leader everything."
+          summary: "{{ $labels.instance }}: fsync takes {{ $value | humanizeDuration }}"
+          next: "Check what else uses the disk. A slow leader delays every command; one slow follower does not."
 
       - alert: ReplogVerySlowDisk
         expr: |
@@ -106,23 +106,23 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: its disk takes {{ $value | humanizeDuration }} to make a write durable"
-          next: "Move leadership away (replog leader transfer), and replace the disk."
+          summary: "{{ $labels.instance }}: fsync takes {{ $value | humanizeDuration }}"
+          next: "Run replog leader transfer if this node leads, and replace the disk."
 
       - alert: ReplogStorageFilling
         expr: predict_linear(replog_disk_free_bytes[1h], 4 * 3600) < 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its disk is full within four hours"
-          next: "Make room, or set [log] bytes_max."
+          summary: "{{ $labels.instance }}: the disk will be full within four hours"
+          next: "Free disk space, or set [log] bytes_max."
 
       - alert: ReplogStorageFull
         expr: replog_storage_full == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses new commands: its disk is full, or its log has reached [log] bytes_max"
-          next: "replog status says which. Make room on the disk; or bring back the nodes that are away, or raise bytes_max."
+          summary: "{{ $labels.instance }} rejects commands: its disk is full, or its log has reached [log] bytes_max"
+          next: "Run replog status to see which. Free disk space, or bring back the missing nodes, or raise bytes_max."
 
       - alert: ReplogClientsRefused
         expr: |
@@ -131,8 +131,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of what clients submit is refused"
-          next: "replog_submissions_total says why: overloaded, storage_full, too_large."
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of submissions are rejected"
+          next: "replog_submissions_total gives the reason: overloaded, storage_full or too_large."
 
       - alert: ReplogClientsFail
         expr: |
@@ -141,46 +141,46 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of what clients submit is refused"
-          next: "replog_submissions_total says why: overloaded, storage_full, too_large."
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of submissions are rejected"
+          next: "replog_submissions_total gives the reason: overloaded, storage_full or too_large."
 
       - alert: ReplogBusy
         expr: rate(replog_turn_seconds_total[5m]) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} works without a pause and has no more to give"
-          next: "Fewer or larger submissions cost less; replog status --slow shows where the time goes."
+          summary: "{{ $labels.instance }}: the event loop is saturated"
+          next: "Batch commands into fewer submissions, or reduce the load. replog status --slow shows where the time goes."
 
       - alert: ReplogAbstaining
         expr: replog_is_abstaining == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not trust its disk and does not vote"
-          next: 'See "a node says its disk is damaged" in docs/OPERATING.md.'
+          summary: "{{ $labels.instance }} cannot trust its log and has stopped voting"
+          next: "Run replog status for the reason. Usually: check the disk, stop the node and run replog rejoin. See docs/operate/troubleshooting.md."
 
       - alert: ReplogDamage
         expr: increase(replog_events_total{event="slot_damaged"}[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} found a damaged record, and fetches it from the others"
-          next: "Once is bad luck; more than that is a dying disk."
+          summary: "{{ $labels.instance }} found a corrupt record and is repairing it from its peers"
+          next: "Check the disk. Repeated corruption means that it is failing."
 
       - alert: ReplogContradicted
         expr: replog_state_contradicted == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: its state differs from others', and nobody knows which is right"
-          next: 'Let clients wait, keep every directory: "the replicas contradict each other" in docs/OPERATING.md.'
+          summary: "{{ $labels.instance }}: replicas have different states, and no majority agrees"
+          next: "Pause the clients, keep every data directory, and start any voter that is down. See docs/operate/disaster-recovery.md."
 
       - alert: ReplogClockAstray
         expr: abs(replog_clock_offset_seconds) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its clock is {{ $value | humanizeDuration }} away from a quorum's"
-          next: "Set it right (chrony, ntpd)."
+          summary: "{{ $labels.instance }}: the clock is {{ $value | humanizeDuration }} away from a quorum's"
+          next: "Correct the clock (chrony, ntpd)."
 
       - alert: ReplogBackupStale
         expr: |
@@ -188,19 +188,19 @@ groups:
           and max by (job) (replog_uptime_seconds) > 26 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: nobody has saved it for more than a day"
-          next: "replog backup create; its log says why the last one failed."
+          summary: "{{ $labels.job }}: no backup for more than a day"
+          next: "Run replog backup create, and check why the scheduled backup failed."
 
       - alert: ReplogCertificateExpires
         expr: replog_certificate_left_seconds < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its certificate has {{ $value | humanizeDuration }} left"
-          next: "replog cert renew, and copy the folders; nothing needs to be started again."
+          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
+          next: "Run replog cert renew and copy the directories to the nodes. No restart is needed."
 
       - alert: ReplogCertificateExpiresSoon
         expr: replog_certificate_left_seconds < 3 * 86400
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: soon nobody will let it in; its certificate has {{ $value | humanizeDuration }} left"
-          next: "replog cert renew, and copy the folders, now."
+          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}, and peers will then refuse the node"
+          next: "Run replog cert renew now, and copy the directories to the nodes."

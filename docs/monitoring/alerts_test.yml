@@ -1,8 +1,8 @@
-# Tests of alerts.yml: which alerts fire at which minute, and no other: promtool test rules alerts_test.yml
+# Tests of alerts.yml. Each lists all alerts that fire at a given minute. Run: promtool test rules alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: the leader is cut off without knowing it, and for a while nobody else leads
+  - name: the leader is partitioned without knowing it, and no other node leads for a while
     interval: 1m
     input_series:
       - series: 'replog_has_leader{job="shop",instance="n1"}'
@@ -25,7 +25,7 @@ tests:
         eval_time: 7m
         exp_samples: []
 
-  - name: Prometheus does not reach the leader, whom others follow
+  - name: Prometheus cannot reach the leader, but the followers can
     interval: 1m
     input_series:
       - series: 'up{job="shop",instance="n1"}'
@@ -46,7 +46,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="ReplogNodeDown"}', value: 1}
 
-  - name: the leader hears everybody, and nobody can write
+  - name: the leader reaches all voters, but none can write
     interval: 1m
     input_series:
       - series: 'replog_oldest_proposal_seconds{job="shop",instance="n1"}'
@@ -105,7 +105,7 @@ tests:
         eval_time: 8m
         exp_samples: []
 
-  - name: a whole cluster is down; another one's machines are gone from the targets as well
+  - name: a whole cluster is down; another cluster's hosts were also removed from the targets
     interval: 1m
     input_series:
       - series: 'up{job="shop",instance="n1"}'
@@ -135,7 +135,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="ReplogNodeDown", job="shop"}', value: 1}
 
-  - name: of three voters one is missing
+  - name: one of three voters is missing
     interval: 1m
     input_series:
       - series: 'replog_has_quorum{job="shop",instance="n1"}'
@@ -164,7 +164,7 @@ tests:
         eval_time: 22m
         exp_samples: []
 
-  - name: a lone voter never survives a failure, which is no news
+  - name: a single voter raises no alert about fault tolerance
     interval: 1m
     input_series:
       - series: 'replog_has_quorum{job="shop",instance="n1"}'
@@ -178,7 +178,7 @@ tests:
         eval_time: 20m
         exp_samples: []
 
-  - name: leadership moves again and again
+  - name: the leader changes repeatedly
     interval: 1m
     input_series:
       - series: 'replog_ballots_won_total{job="shop",instance="n1"}'
@@ -197,7 +197,7 @@ tests:
         eval_time: 30m
         exp_samples: []
 
-  - name: a node does not keep up
+  - name: a node lags
     interval: 1m
     input_series:
       - series: 'replog_apply_behind_seconds{job="shop",instance="n2"}'
@@ -214,7 +214,7 @@ tests:
         eval_time: 7m
         exp_samples: []
 
-  - name: a peer lacks more than the log will hold for long
+  - name: a peer is close to the compaction point
     interval: 1m
     input_series:
       - series: 'replog_peer_lag_slots{job="shop",instance="n1",node="n3"}'
@@ -259,7 +259,7 @@ tests:
           - {labels: '{alertname="ReplogSlowDisk"}', value: 1}
           - {labels: '{alertname="ReplogVerySlowDisk"}', value: 1}
 
-  - name: a disk fills up, is full, and has room again
+  - name: a disk fills up, is full, and has free space again
     interval: 1m
     input_series:
       - series: 'replog_disk_free_bytes{job="shop",instance="n1"}'
@@ -279,7 +279,7 @@ tests:
         eval_time: 170m
         exp_samples: []
 
-  - name: clients are refused; being sent to the leader is no refusal
+  - name: submissions are rejected; a redirect to the leader does not count
     interval: 1m
     input_series:
       - series: 'replog_submissions_total{job="shop",instance="n1",outcome="taken"}'
@@ -305,7 +305,7 @@ tests:
           - {labels: '{alertname="ReplogClientsFail"}', value: 1}
           - {labels: '{alertname="ReplogClientsRefused"}', value: 1}
 
-  - name: a node works without a pause
+  - name: the event loop is saturated
     interval: 1m
     input_series:
       - series: 'replog_turn_seconds_total{job="shop",instance="n1"}'
@@ -322,7 +322,7 @@ tests:
         eval_time: 48m
         exp_samples: []
 
-  - name: what must never be, and a clock
+  - name: abstaining, corruption, contradiction and a wrong clock
     interval: 1m
     input_series:
       - series: 'replog_is_abstaining{job="shop",instance="n1"}'
@@ -348,7 +348,7 @@ tests:
         eval_time: 80m
         exp_samples: []
 
-  - name: the log is shorter than three times what fetching the state takes
+  - name: the log covers less than three times the duration of a snapshot install
     interval: 1m
     input_series:
       - series: 'replog_log_oldest_age_seconds{job="shop",instance="n1"}'
@@ -369,7 +369,7 @@ tests:
         eval_time: 30m
         exp_samples: []
 
-  - name: nobody has saved a cluster for a day; a new one has a day's time
+  - name: no backup for a day; a new cluster has one day of grace
     interval: 1m
     input_series:  # the clock of a test begins at 0
       - series: 'replog_backup_last_success_timestamp_seconds{job="shop",instance="n1"}'
@@ -392,7 +392,7 @@ tests:
         eval_time: 18m
         exp_samples: []
 
-  - name: a certificate runs out, and is renewed
+  - name: a certificate nears expiry and is renewed
     interval: 1m
     input_series:
       - series: 'replog_certificate_left_seconds{job="shop",instance="n1"}'

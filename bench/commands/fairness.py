@@ -45,8 +45,7 @@ def fairness(
     """Measure a light client's latency, first alone and then while another client floods the leader.
 
     With --tls, certificates identify the clients, so all connections of the flooding client share one quota. Without
-    TLS
-    the node cannot tell that they belong to one client, and gives every connection an equal share.
+    TLS the node cannot tell that they belong to one client, and gives every connection an equal share.
 
     Example: `python -m bench fairness --tls --links 8`
 

@@ -47,8 +47,7 @@ def steady(
 
     Every reply is checked. A counter that is too low shows a lost command, and one that is too high shows a duplicate.
     At the end, every counter is read and the replicas' states are compared. The exit code is 1 if a check fails.
-    --rounds
-    and --warmup are ignored.
+    --rounds and --warmup are ignored.
 
     Example: `python -m bench steady --minutes 10 --kill-every 30`
 

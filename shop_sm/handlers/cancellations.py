@@ -67,12 +67,12 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
 
 
 def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
-    """Detect a reference that is reused between a partial cancellation and a return, which must not count as a retry.
+    """Return whether one of ``command`` and the stored entry ``done`` is a cancellation and the other a return.
 
-    Return True if one of ``command`` and the stored entry ``done`` is a cancellation and the other a return. This
-    happens when a customer and a merchant pick the same reference. ``done`` is a cancellation if it predates shipping
-    and a return if it follows it. An entry from the very millisecond of shipping is treated as the same kind as
-    ``command``.
+    Both have the same reference. If their kinds differ, a customer and a merchant picked that reference independently,
+    and ``command`` is not a retry. ``done`` is a cancellation if it predates shipping and a return if it follows it. An
+    entry from the very millisecond of shipping counts as the same kind as ``command``. Older commands, which do not set
+    ``tells_kinds``, always give False.
     """
     if not command.tells_kinds:
         return False

@@ -122,9 +122,8 @@ class Loader:
     async def first_to_send(self) -> int:
         """Return the index of the order at which an interrupted import resumes.
 
-        A binary search finds an order that is missing from the shop although the previous one is there. The interrupted
-        run had at most ``WINDOW`` orders in flight, so an earlier missing order is fewer than ``WINDOW`` lines before
-        that previous one.
+        A binary search finds where the orders in the shop end. The interrupted run had up to ``WINDOW`` orders in
+        flight, any of which may be missing, so the import resumes ``WINDOW`` orders before that point.
 
         Raises ``ConfigError`` if the orders to be skipped came from a different file with the same name.
         """

@@ -149,10 +149,10 @@ def web_app(service: Service, feed: Feed, *, is_https: bool) -> Starlette:
 
 
 def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
-    """Build fast-path ASGI endpoints that bypass Starlette's router but behave like the same routes in ``web_app``.
+    """Return ASGI endpoints by (method, path) that serve API operations without Starlette's router, for speed.
 
-    Public operations, such as logging in, get no fast path. Login attempts are rate limited by client address, so these
-    operations must pass through the proxy middleware.
+    Public operations, such as logging in, are left out. Login attempts are rate limited by client address, which only
+    the full application's proxy middleware determines.
     """
     return {
         (operation.method, operation.path): ServerErrorMiddleware(Endpoint(operation, service), internal_error)

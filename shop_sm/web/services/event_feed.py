@@ -96,11 +96,10 @@ class Feed:
             self._retrying = {}
 
     async def _begin(self) -> None:
-        """Enable the shop's change feed and choose the event at which this process starts to capture and refund
-        payments.
+        """Enable the shop's change feed, and choose the event from which this process captures and refunds payments.
 
-        The process resumes after the last event that any web process has marked as handled. If the next event is the
-        oldest one that the feed still retains, unhandled events may have been deleted, so the position is reset to 0.
+        The process resumes after the last event that any web process has marked as handled. If the feed may have
+        dropped unhandled events, the position is set to 0, so that the process notices the gap.
         """
         await self._shop.run(OpenFeed(), within_s=WITHIN_S)
         page = await self._shop.ask(EventsQuery(0, 1, MONEY), within_s=WITHIN_S)

@@ -172,9 +172,9 @@ def next_attempt(order: OrderAnswer) -> str:
 def unused_references(order: OrderAnswer) -> set[str]:
     """Return the payment references of a paid or closed order whose card holds went unused and must be released.
 
-    The order stores the reference of every card attempt except the first, so the first attempt's reference is
-    reconstructed. A reference includes the amount, which a partial cancellation may have lowered between attempts. The
-    result therefore has one possible first reference for each total that the order had before payment.
+    The order stores the reference of every card attempt except the first, so the first one is recomputed. A reference
+    contains the amount, and a partial cancellation may have changed the amount since. The result therefore includes a
+    candidate for each total that the order had before payment.
     """
     amounts_minor = [order.paid_minor]
     for part in reversed(order.cancellations):

@@ -81,7 +81,7 @@ async def measure_interleaved(
         title: The label of the progress display.
         groups: Sets of cells. The cells of one set are measured alternately and can be compared with each other.
         options: The number of rounds, the length of a burst, and the warm-up of each load on each new cluster.
-        instances: How many times all clusters are created anew.
+        instances: How many times all clusters are recreated.
         folder: The directory for the clusters' data.
 
     Raises:

@@ -11,7 +11,7 @@ from replog.cli_kit import ExitCode, note
 
 from .errors import ChildFailed
 
-INTERRUPTED = "interrupted: what came after is not measured"
+INTERRUPTED = "interrupted: the remaining measurements were skipped"
 
 
 @contextmanager
@@ -28,7 +28,7 @@ def keep_partial_results(found: Sized, failures: list[str]) -> Iterator[None]:
                 raise KeyboardInterrupt from error
             failures.append(INTERRUPTED)
         elif found and isinstance(error, ReplogError):
-            failures.append(f"failed, and what came after is not measured: {error}")
+            failures.append(f"failed, so the remaining measurements were skipped: {error}")
         else:
             raise
         note(failures[-1])

@@ -117,7 +117,7 @@ class Replog(System):
     name = "replog"
     _is_secured = False
     durability = "fsync on a quorum before the answer"
-    asked = "its leader, which the clients find"
+    asked = "the leader, found automatically"
 
     def __init__(
         self, state_machine: str = "bench.load.put_machine:PutMachine", settings: Mapping[str, object] | None = None

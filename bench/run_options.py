@@ -40,7 +40,7 @@ def read_numbers(text: str) -> tuple[int, ...]:
     try:
         return tuple(dict.fromkeys(read_count(part) for part in read_names(text)))
     except ValueError as error:
-        raise ValueError(f"{error} Write several separated by commas, like 1,16,64.") from None
+        raise ValueError(f"{error} Separate several values with commas, like 1,16,64.") from None
 
 
 def read_count(text: str, least: int = 1) -> int:
@@ -70,7 +70,9 @@ def _check_warmup(_type: Any, seconds: float) -> None:
 def _check_value_bytes(_type: Any, sizes: int | tuple[int, ...]) -> None:
     largest = max(sizes) if isinstance(sizes, tuple) else sizes
     if largest > VALUE_BYTES_LARGEST:
-        raise ValueError(f"{largest:,} bytes do not fit into a command; write {VALUE_BYTES_LARGEST:,} or fewer.")
+        raise ValueError(
+            f"a value of {largest:,} bytes does not fit into a command; use {VALUE_BYTES_LARGEST:,} bytes or fewer."
+        )
 
 
 def _numbers(_type: Any, tokens: Sequence[Any]) -> tuple[int, ...]:

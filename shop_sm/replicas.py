@@ -106,7 +106,7 @@ async def wait_for_replicas(log: Client) -> None:
     while obstacle := await reason_to_wait(log, is_patient=hung < HANGING_POLLS_MAX):
         hung += obstacle.endswith(HANGS)
         if obstacle != logged:
-            LOGGER.warning("waiting to begin: %s", obstacle)
+            LOGGER.warning("waiting for the replicas before sending commands: %s", obstacle)
         logged = obstacle
         await anyio.sleep(SURVEY_INTERVAL_S)
 

@@ -50,7 +50,7 @@ def backup(
         with progress("backup", 3) as step, keep_partial_results(facts, failures):
             step(f"filling a shop with {orders:,} orders")
             shop = fill_shop(kept or folder, orders)
-            step("saving it under load")
+            step("backing it up under load")
             saved = folder / "saved"
             saved.mkdir()
             found, measured = trio.run(partial(measure_backup, is_asked=asked), plan, shop, saved)

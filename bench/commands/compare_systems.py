@@ -219,7 +219,7 @@ def _order(series: Series) -> int:
 
 
 def _print_systems(systems: Sequence[System], gaps: dict[str, _Gap], missing: dict[str, str]) -> None:
-    headings = ("SYSTEM", "VERSION", "DURABLE WHEN ANSWERED", "WHO IS ASKED", "GAP AFTER KILL -9, MS")
+    headings = ("SYSTEM", "VERSION", "DURABILITY AT REPLY", "CLIENTS CONNECT TO", "GAP AFTER KILL -9, MS")
     table = new_table(*headings, right=headings[-1:], title=f"Python: {this_build().words}")
     for system in systems:
         table.add_row(system.name, system.version(), system.durability, system.asked, str(gaps.get(system.name, "-")))

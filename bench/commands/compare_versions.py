@@ -119,7 +119,7 @@ def _fact(label: str, pairs: Sequence[Pair]) -> dict[str, Any]:
 
 
 def _range_text(quartiles: Sequence[float] | None) -> str:
-    return "{:.2f}-{:.2f}".format(*quartiles) if quartiles else "one round says nothing of the range"
+    return "{:.2f}-{:.2f}".format(*quartiles) if quartiles else "needs more than one round"
 
 
 def _show(outcome: Interleaved, pairs: dict[str, list[Pair]], systems: dict[str, dict[str, str]]) -> None:

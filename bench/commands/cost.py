@@ -115,7 +115,9 @@ async def _measure_all(
                     found[kind].append(row)
     rows = [_median(kind, found[kind]) for kind in _KINDS if kind in found]
     if len(rows) < _ROWS_MIN:
-        raise ChildFailed(f"only {len(rows)} of {len(_KINDS)} loads gave a result; the cost model needs {_ROWS_MIN}.")
+        raise ChildFailed(
+            f"only {len(rows)} of {len(_KINDS)} workloads gave a result; the cost model needs {_ROWS_MIN}."
+        )
     return rows
 
 

@@ -28,10 +28,10 @@ Kind = Literal["restart", "crash", "catch_up", "state_transfer", "full_log"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _BY_SIZE = KINDS[:-1]
 _TITLES = {
-    "restart": "stopped and started",
-    "crash": "killed and started",
-    "catch_up": "was away, log caught up",
-    "state_transfer": "was away, state fetched",
+    "restart": "restart after SIGTERM",
+    "crash": "restart after SIGKILL",
+    "catch_up": "catch-up from the log",
+    "state_transfer": "catch-up from a snapshot",
     "full_log": "killed with a full log",
 }
 _MACHINE = "bench.load.put_machine:PutMachine"

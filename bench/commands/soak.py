@@ -108,14 +108,14 @@ def _show(run: Endurance) -> None:
     table = new_table(*columns, "LEADER", right=columns, title="Sizes are the maximum over all replicas")
     every = math.ceil(len(run.samples) / _ROWS)
     for sample in run.samples[::every]:
-        table.add_row(f"{sample.at_s:,.0f} s", number(sample.elections), *_sizes(sample), sample.leader or "nobody")
+        table.add_row(f"{sample.at_s:,.0f} s", number(sample.elections), *_sizes(sample), sample.leader or "none")
     print_table(table)
     found = run.summary()
     print_text(
         f"{found['ops_per_s']:,.0f} commands/s for {found['seconds']:,.0f} s: {found['lost']} lost, "
         f"{found['doubled']} doubled, {found['unknown']} of unknown outcome, {found['failed']} refused. "
         f"{found['kills']} kills, {found['leaders_killed']} of them of the leader; {found['elections']} elections, "
-        f"{found['elections_unprovoked']} without a cause. Longest time without an answer "
+        f"{found['elections_unprovoked']} not caused by a kill. Longest time without an answer "
         f"{found['longest_gap_ms']:,.0f} ms."
     )
     for sentence in _complaints(found):
@@ -141,5 +141,5 @@ def _complaints(found: dict[str, Any]) -> list[str]:
     if found["states_agree"] is False:
         complaints.append("the replicas' states differ at the same slot.")
     if found["states_agree"] is None and found["unread"] is not None:  # unread is None after an interrupt
-        complaints.append("the replicas did not come to the same slot, so their states are not compared.")
+        complaints.append("the replicas did not reach the same slot, so their states are not compared.")
     return complaints

@@ -60,7 +60,7 @@ def _commits(folder: Path, records: Numbers, options: RunOptions, step: Step) ->
     for number in range(1, options.rounds + 1):
         for count in records:
             for store in inside.STORES:
-                step(f"round {number}, {store}, {count} records a commit")
+                step(f"round {number}, {store}, {count} records per commit")
                 place = folder / f"commits-{number}-{count}-{store.replace(' ', '-')}"
                 yield inside.measure_commits(store, place, count, options.seconds)
 
@@ -95,8 +95,8 @@ def _show(
     commits: list[dict[str, Any]], hand_overs: list[dict[str, Any]], flushes: list[dict[str, Any]], *, is_json: bool
 ) -> None:
     tables = {
-        "Commits, one after the other": median_rows(commits, ["store", "records_a_commit"], ranged="commits_per_s"),
-        "One record a commit through the log's writer": median_rows(
+        "Sequential commits": median_rows(commits, ["store", "records_a_commit"], ranged="commits_per_s"),
+        "One record per commit through the log's writer": median_rows(
             hand_overs, ["writer", "event_loop", "switch_interval_ms"], ranged="commits_per_s"
         ),
         "Making the state durable": median_rows(flushes, ["changed_keys"], ranged="flush_ms"),

@@ -95,7 +95,7 @@ class Etcd(System):
 
     name = "etcd"
     durability = "fsync on a quorum before the answer"
-    asked = "its leader alone"
+    asked = "the leader only"
 
     @property
     def program(self) -> Path:

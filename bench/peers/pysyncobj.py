@@ -82,7 +82,7 @@ class PySyncObj(System):
 
     name = "pysyncobj"
     durability = "none: memory only, never synced"
-    asked = "its leader, from inside its process"
+    asked = "the leader, from inside its process"
     needs_fresh_cluster = True  # its log is one list; throughput drops to a tenth after ten seconds of load
 
     def missing(self) -> str | None:

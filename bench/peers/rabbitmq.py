@@ -122,7 +122,7 @@ class RabbitMQ(System):
 
     name = "rabbitmq"
     durability = "fsync on a quorum before the answer"
-    asked = "its queue's leader alone"
+    asked = "the queue's leader only"
     is_jit_compiled = True
     settles_s = 3.0
     stop_gap_s_max = 30.0

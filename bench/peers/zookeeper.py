@@ -92,7 +92,7 @@ class ZooKeeper(System):
 
     name = "zookeeper"
     durability = "fsync on a quorum before the answer"
-    asked = "all servers, of which followers pass a put on"
+    asked = "all servers; followers forward puts to the leader"
     is_jit_compiled = True
     settles_s = 3.0  # the leader checks its followers once per tick, 2 s by default
     stop_gap_s_max = 20.0  # followers wait syncLimit ticks for an unresponsive leader, 10 s by default

@@ -25,7 +25,7 @@ def print_ratios(title: str, headings: Sequence[str], rows: Sequence[RatioRow]) 
             table.add_row(*cells, metric, number(ratio.value, 3), interval, describe(ratio))
     print_table(table)
     print_line("Higher is better for throughput. Lower is better for latency and CPU.")
-    print_line(f"Between equal systems, about 1 ratio in {1 / (1 - CONFIDENCE):.0f} says yes by chance.")
+    print_line(f"Between equal systems, about 1 ratio in {1 / (1 - CONFIDENCE):.0f} appears significant by chance.")
 
 
 def describe(ratio: Ratio) -> str:
@@ -34,7 +34,7 @@ def describe(ratio: Ratio) -> str:
         return "unknown: needs 2 instances"
     if ratio.verdict == "inconclusive":
         low, high = ratio.interval
-        return f"not shown ({(low - 1) * 100:+.1f} to {(high - 1) * 100:+.1f} %)"
+        return f"not significant ({(low - 1) * 100:+.1f} to {(high - 1) * 100:+.1f} %)"
     return f"yes, {abs(ratio.value - 1) * 100:.1f} % {ratio.verdict}"
 
 

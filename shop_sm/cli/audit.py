@@ -114,10 +114,13 @@ class Outcome:
         total = len(self.audits) + len(self.unreachable)
         asked = f"{len(self.audits)} of {total} replicas" if self.unreachable else f"all {total} replicas"
         if len(self.audits) == 1:
-            return f"{self.audits[0].name} is sound; there was no other to compare it with"
+            return f"{self.audits[0].name} passed the audit; there was no other replica to compare it with"
         if self.slot is not None:
-            return f"{asked} were audited, are sound and show the same shop at slot {self.slot:,}"
-        return f"{asked} were audited and are sound; at different slots, so not compared: audit again when it is quiet"
+            return f"{asked} passed the audit and have the same totals at slot {self.slot:,}"
+        return (
+            f"{asked} passed the audit but are at different slots, so they were not compared: audit again when the "
+            "shop is idle"
+        )
 
 
 async def audit_all(endpoints: Sequence[str], timeout_s: float) -> Outcome:

@@ -67,13 +67,14 @@ def read_import(file: Path | None, name: str = "") -> Import:
                 return Import(checked_name(name or sample.stem), read_purchases(sample))
         return Import(checked_name(name or file.stem), read_purchases(file))
     except (FileError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{file or 'the sample'}: {error}") from None
+        raise ConfigError(f"cannot import {file or 'the sample'}: {error}") from None
 
 
 def checked_name(name: str) -> str:
     if not is_identifier(name) or len(name) > NAME_CHARS_MAX:
         raise ConfigError(
-            f"{name!r} is not a valid order ID prefix; give --name with up to {NAME_CHARS_MAX} of {IDENTIFIER_WORDS}"
+            f"{name!r} is not a valid order ID prefix; give --name with up to {NAME_CHARS_MAX} characters, which must "
+            f"be from {IDENTIFIER_WORDS}"
         )
     return name
 
@@ -137,7 +138,7 @@ def report_fields(name: str, loaded: KnownTotals, progress: Progress, seconds: f
 
 def sentences_of(loaded: KnownTotals, progress: Progress, seconds: float) -> tuple[str, str]:
     sent = progress.total - progress.resumed_at
-    resumed = f"; went on at order {progress.resumed_at + 1:,}" if progress.resumed_at else ""
+    resumed = f"; resumed at order {progress.resumed_at + 1:,}" if progress.resumed_at else ""
     refused = f", {progress.refused:,} refused" if progress.refused else ""
     return (
         f"{loaded.orders:,} orders of {loaded.customers:,} customers: {loaded.units:,} units, "

@@ -108,10 +108,12 @@ def last_refund(order: OrderAnswer, refunds: Sequence[LinesRefunded], sent: str)
     at_ms = max((one.at_ms for one in refunds), default=0)
     value_minor = sum(one.value_minor for one in refunds if one.at_ms == at_ms)
     if not at_ms:
-        raise Refused(f"nothing is owed for {order.order}.")
+        raise Refused(f"no refund was recorded: nothing is owed for {order.order}.")
     if parse_amount(sent, order.currency) != value_minor:
         value = format_money(value_minor, order.currency)
-        raise Refused(f"nothing is owed for {order.order}; {value} was refunded at {time_text(at_ms)}.")
+        raise Refused(
+            f"no refund was recorded: nothing is owed for {order.order}; {value} was refunded at {time_text(at_ms)}."
+        )
     return refunds[-1] if refunds[-1].reference else OrderAdvanced(order.order, order.status, at_ms)
 
 
@@ -119,12 +121,12 @@ def check_refund(order: OrderAnswer, references: Sequence[str], owed_minor: int,
     """Raise ``ConfigError`` if a partial refund names no reference, or if ``sent`` is not the amount owed."""
     if not references and order.status not in CANCELLED_WHOLE:
         raise ConfigError(
-            f"{order.order} was not cancelled as a whole, so nothing was recorded; name the refunded parts, "
+            f"order {order.order} was not cancelled as a whole, so no refund was recorded; name the refunded parts, "
             f"like `{refund_command(order)}`"
         )
     if parse_amount(sent, order.currency) != owed_minor:
         raise ConfigError(
-            f"--amount {sent}: {format_money(owed_minor, order.currency)} is owed for "
+            f"--amount {sent} is not the refund due: {format_money(owed_minor, order.currency)} is owed for "
             f"{' and '.join(references) or order.order}, so nothing was recorded; see `shop order show {order.order}`, "
             f"and after refunding the full amount, pass --amount {format_amount(owed_minor, order.currency)}"
         )
@@ -291,7 +293,7 @@ def return_order(
     result = with_shop(endpoints, timeout, lambda shop: shop.return_lines(order, reference, back))
     is_refused = isinstance(result, Refusal)
     sentence = (
-        f"{order}: taken back under {reference}; card payments are refunded automatically, "
+        f"{order}: return recorded as {reference}; card payments are refunded automatically, "
         f"and you record other refunds with `shop order refund {order} --for {reference}`"
     )
     return present(result, sentence, is_refused=is_refused, as_json=json)
@@ -398,7 +400,7 @@ def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
     yield "total", money(order.total_minor)
     for part in order.cancellations:
         if part.is_owed:
-            yield f"for {part.reference}", f"{money(part.value_minor)} {'went back' if part.refunded_ms else 'owed'}"
+            yield f"for {part.reference}", f"{money(part.value_minor)} {'refunded' if part.refunded_ms else 'owed'}"
     if order.ship_to:
         yield "ship to", ", ".join(order.ship_to.splitlines())
 

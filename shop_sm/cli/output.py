@@ -52,7 +52,7 @@ def extra_fields(value: msgspec.Struct) -> dict[str, Any]:
 
 def present(value: msgspec.Struct, sentence: str, *, is_refused: bool, as_json: bool) -> int:
     """Print a result or query answer as ``sentence`` or as JSON, and return the exit code."""
-    what = "it was refused, and nothing was done" if is_refused else "it was done"
+    what = "the command was refused and changed nothing" if is_refused else "the command was applied"
     with done(what) if isinstance(value, SingleResult) else nullcontext():
         if as_json:
             print_json({"result": type(value).__name__, **fields_of(value)})

@@ -49,7 +49,7 @@ def put_product(
         return await shop.run(change_of(sku, known, name, price, currency, picture_url, is_sold=sell))
 
     result = with_shop(endpoints, timeout, put)
-    sentence = f"{sku} stands at revision {result.revision}" if isinstance(result, ProductStored) else ""
+    sentence = f"{sku} is at revision {result.revision}" if isinstance(result, ProductStored) else ""
     return present(result, sentence, is_refused=not sentence, as_json=json)
 
 

@@ -80,7 +80,7 @@ class Loader:
         self, shop: ShopClient, imported: Import, *, outstanding: int = OUTSTANDING, watch: Watch = watch_nothing
     ) -> None:
         if not 0 < outstanding <= WINDOW:
-            raise ValueError(f"outstanding must be 1 to {WINDOW}, not {outstanding}")
+            raise ValueError(f"outstanding (the number of commands in flight) must be 1 to {WINDOW}, not {outstanding}")
         self._shop = shop
         self._import = imported
         self._outstanding = outstanding
@@ -143,7 +143,8 @@ class Loader:
         if first and other:
             name = self._import.name
             raise ConfigError(
-                f"cannot resume the import: {other} is an order of another file called {name}; pass a different --name"
+                f"cannot resume the import: order {other} was imported from a different file that is also named "
+                f"{name}; pass a different --name"
             )
         return first
 

@@ -59,20 +59,20 @@ class Problem(Exception):
 
 
 TITLES = {
-    400: "Not understood",
+    400: "Bad request",
     401: "Log in first",
     403: "Not allowed",
-    404: "Not there",
-    405: "Not possible here",
-    408: "Too slow",
+    404: "Not found",
+    405: "Method not allowed",
+    408: "Request timed out",
     409: "Refused by the shop",
-    412: "Changed meanwhile",
-    413: "Too large",
-    415: "Not of the kind that is taken",
-    422: "Can't be meant",
-    429: "Too often",
+    412: "Changed by another request",
+    413: "Request too large",
+    415: "Unsupported media type",
+    422: "Invalid input",
+    429: "Too many requests",
     431: "Too many headers",
-    500: "Our mistake",
+    500: "Internal server error",
     503: "Not done, try again",
     504: "Outcome unknown",
 }
@@ -89,7 +89,7 @@ def refused(refusal: Refusal | NotFound) -> Problem:
 
 
 def failed(
-    error: ReplogError, instance: str = "", *, again: str = "Send the same request again: it counts once"
+    error: ReplogError, instance: str = "", *, again: str = "Send the same request again: it is applied only once"
 ) -> Problem:
     """Convert a replog error to a ``Problem``: 503 if the command was not applied, 504 if it may have been.
 
@@ -100,7 +100,7 @@ def failed(
             503, type(error).__name__, f"Nothing was done: {error}", instance=instance, retry_after_s=RETRY_AFTER_S
         )
     if isinstance(error, OutcomeUnknown | SessionExpired):
-        where = f" {instance} tells what became of it." if instance else ""
-        detail = f"It may have been done or not.{where} {again}."
+        where = f" Check the outcome at {instance}." if instance else ""
+        detail = f"The request may or may not have been applied.{where} {again}."
         return Problem(504, "OutcomeUnknown", detail, instance=instance, retry_after_s=RETRY_AFTER_S)
     return Problem(500, type(error).__name__, str(error))

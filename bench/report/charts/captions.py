@@ -27,12 +27,12 @@ def _product(system: str) -> str:
 
 def durability_line(result: Result) -> str:
     """Return the caption line that states each system's durability guarantee."""
-    return f"Durable when answered: {_grouped(result, 'durability')}"
+    return f"Durability at reply: {_grouped(result, 'durability')}"
 
 
 def asked_line(result: Result) -> str:
     """Return the caption line that states which servers each system's clients connect to."""
-    return f"Asked: {_grouped(result, 'asked')}"
+    return f"Clients connect to: {_grouped(result, 'asked')}"
 
 
 def _grouped(result: Result, key: str) -> str:
@@ -59,4 +59,4 @@ def rounds_line(result: Result, *more: str) -> str:
     count, seconds = result["settings"]["rounds"], f"{result['settings']['seconds']:g} s"
     if count == 1:
         return " · ".join([f"one round of {seconds}", *more])
-    return " · ".join([f"{count} rounds of {seconds}: rates and CPU are medians, latencies of all together", *more])
+    return " · ".join([f"{count} rounds of {seconds}: rates and CPU are medians, latencies are pooled", *more])

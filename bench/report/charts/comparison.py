@@ -86,7 +86,7 @@ def _style(line: Line) -> dict[str, Any]:
 
 
 def _throughput_latency(result: Result, theme: Theme) -> Figure:
-    title = "Puts a second, and how long each one takes"
+    title = "Put throughput and latency"
     lines = _lines(result)
     figure, all_axes = new_figure(
         theme, title, _caption(result), columns=2, size=(10.5, 5.0 + 0.25 * len(lines)), legend=_legend(lines, theme),
@@ -145,12 +145,12 @@ def _frame(axes: Axes, result: Result) -> None:
 
 def _legend(lines: Sequence[Line], theme: Theme) -> list[Line2D]:
     handles = [Line2D([], [], color=theme.systems[line[0]], label=line[2], **_style(line)) for line in lines]
-    return [*handles, Line2D([], [], linestyle="", marker="$n$", color=theme.quiet, label="puts under way")]
+    return [*handles, Line2D([], [], linestyle="", marker="$n$", color=theme.quiet, label="puts in flight")]
 
 
 def _percentiles(result: Result, theme: Theme) -> Figure:
     clients = _usual_clients(result)
-    title = f"Latency of every put, {clients:,} of them under way"
+    title = f"Put latency percentiles, {clients:,} in flight"
     figure, all_axes = new_figure(theme, title, _caption(result), size=(8.4, 5.0))
     axes = all_axes[0][0]
     ends, seen = [], []
@@ -168,7 +168,7 @@ def _percentiles(result: Result, theme: Theme) -> Figure:
     axes.set_xlim(0, _nines(_PERCENTS[-1]) * 1.34)
     axes.set_ylim(min(seen) / 1.4, max(seen) * 1.5)
     plain_log_ticks(axes, which="y", unit=" ms")
-    axes.set_xlabel("share of the puts that took no longer")
+    axes.set_xlabel("percentile")
     figure.draw_without_rendering()
     label_ends(axes, ends)
     return figure
@@ -205,7 +205,7 @@ def _latencies(result: Result, line: Line, clients: int) -> Latencies:
 
 def _cpu(result: Result, theme: Theme) -> Figure:
     clients = _usual_clients(result)
-    title = f"CPU for one put, {clients:,} under way: all servers and the client"
+    title = f"CPU per put, {clients:,} in flight: all servers and the client"
     bars = []
     for line in _lines(result):
         bars += [(line, row) for row in _points(result["summaries"], line) if row["clients"] == clients]

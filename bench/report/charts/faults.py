@@ -39,10 +39,10 @@ def _timelines(result: Result, theme: Theme) -> Figure:
     kinds = [kind for kind in FAULT_KINDS if any(fact["kind"] == kind for fact in facts)]
     settings = result["settings"]
     strikes = max(len(_of(facts, system, kind)) for system in systems for kind in kinds)
-    chosen = f"of {strikes} strikes each the one with the median gap" if strikes > 1 else "one strike each"
+    chosen = f"the trial with the median gap, out of {strikes} per system" if strikes > 1 else "one trial per system"
     caption = (
-        f"{machine_line(result)}\n{settings['clients']} puts of {settings['value_bytes']} bytes under way, 3 nodes, "
-        f"clients at the servers that stay · {chosen} · a line ends where its measurement ended"
+        f"{machine_line(result)}\n{settings['clients']} puts of {settings['value_bytes']} bytes in flight, 3 nodes, "
+        f"clients connected to the surviving servers · {chosen} · a line ends where its measurement ended"
     )
     size = (4.0 * len(kinds) + 0.6, 1.5 * len(systems) + 1.5)
     figure, grid = new_figure(

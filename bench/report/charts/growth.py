@@ -12,10 +12,10 @@ from .captions import Result, machine_line, rounds_line
 from .style import Chart, Theme, label_ends, new_figure, plain_log_ticks
 
 _RECOVERIES = {
-    "restart": "stopped and started",
-    "crash": "killed and started",
-    "catch_up": "was away, log caught up",
-    "state_transfer": "was away, state fetched",
+    "restart": "restart after SIGTERM",
+    "crash": "restart after SIGKILL",
+    "catch_up": "catch-up from the log",
+    "state_transfer": "catch-up from a snapshot",
 }
 _LATENCIES = {"p50_ms": "median", "p99_ms": "99 %", "p999_ms": "99.9 %", "max_ms": "longest"}
 
@@ -30,11 +30,13 @@ def _scale(result: Result, theme: Theme) -> Figure:
     rows = list(reversed(result["summaries"]))
     base = result["summaries"][0]
     clients = base["clients"]
-    caption = f"{machine_line(result)}\n{rounds_line(result, f'{clients} puts under way')}"
+    caption = f"{machine_line(result)}\n{rounds_line(result, f'{clients} puts in flight')}"
     size = (8.4, 1.5 + 0.4 * len(rows))
-    figure, grid = new_figure(theme, "Cost of a put as things grow", caption, columns=2, size=size, sharey=True)
+    figure, grid = new_figure(
+        theme, "Cost of a put as the log, sessions, state and cluster grow", caption, columns=2, size=size, sharey=True
+    )
     for axes, key, name in zip(
-        grid[0], ("cpu_us_per_op", "ops_per_s"), ("CPU of all processes, µs a put", "puts/s"), strict=True
+        grid[0], ("cpu_us_per_op", "ops_per_s"), ("CPU of all processes, µs per put", "puts/s"), strict=True
     ):
         values = [row[key] for row in rows]
         colours = [theme.shades[0] if row is not base else theme.quiet for row in rows]
@@ -62,9 +64,9 @@ def recovery_charts(result: Result) -> Iterator[Chart]:
 def _recovery(result: Result, theme: Theme) -> Figure:
     facts = [fact for fact in result["facts"] if fact["kind"] in _RECOVERIES]
     rounds = result["settings"]["rounds"]
-    times = f"median of {rounds} returns" if rounds > 1 else "one return each"
+    times = f"median of {rounds} restarts" if rounds > 1 else "one restart each"
     caption = f"{machine_line(result)}\n{result['settings']['value_bytes']}-byte values · {times}"
-    figure, grid = new_figure(theme, "How soon a replica is back", caption, size=(8.4, 4.8))
+    figure, grid = new_figure(theme, "Replica recovery time", caption, size=(8.4, 4.8))
     axes = grid[0][0]
     ends, seen = [], []
     for number, (kind, title) in enumerate(_RECOVERIES.items()):
@@ -83,7 +85,7 @@ def _recovery(result: Result, theme: Theme) -> Figure:
     plain_log_ticks(axes, which="x")
     axes.set_xticks(sizes)
     plain_log_ticks(axes, which="y", unit=" s")
-    axes.set_xlabel("commands, each on a key of its own")
+    axes.set_xlabel("commands, each writing a different key")
     figure.draw_without_rendering()
     label_ends(axes, ends, gap=0.065)
     return figure
@@ -104,7 +106,7 @@ def latency_charts(result: Result) -> Iterator[Chart]:
 def _latency(result: Result, theme: Theme) -> Figure:
     rows = [row for row in result["summaries"] if row["p50_ms"]]
     rates = [float(row["label"].removesuffix("/s").replace(",", "")) for row in rows]
-    caption = f"{machine_line(result)}\n{rounds_line(result, 'open loop: a put counts from the moment it was due')}"
+    caption = f"{machine_line(result)}\n{rounds_line(result, 'open loop: latency counts from the scheduled start')}"
     title = "Latency when puts arrive at a steady rate"
     figure, grid = new_figure(theme, title, caption, size=(8.4, 4.8))
     axes = grid[0][0]
@@ -115,7 +117,7 @@ def _latency(result: Result, theme: Theme) -> Figure:
         ends.append((rates[-1], values[-1], name, theme.shades[number]))
     axes.set_yscale("log")
     axes.xaxis.set_major_formatter(lambda value, _at: f"{value:,.0f}")
-    axes.set_xlabel("puts due a second")
+    axes.set_xlabel("offered load, puts per second")
     axes.set_xlim(0, max(rates) * 1.16)
     axes.set_ylim(min(row["p50_ms"] for row in rows) / 1.6, max(row["max_ms"] for row in rows) * 1.6)
     plain_log_ticks(axes, which="y", unit=" ms")
@@ -134,7 +136,7 @@ def _throughput(result: Result, theme: Theme) -> Figure:
     rows = list(reversed(result["summaries"]))
     caption = f"{machine_line(result)}\n{rounds_line(result, 'line: lowest and highest round')}"
     size = (8.4, 1.5 + 0.32 * len(rows))
-    figure, grid = new_figure(theme, "Commands a second", caption, size=size)
+    figure, grid = new_figure(theme, "Commands per second", caption, size=size)
     axes = grid[0][0]
     values = [row["ops_per_s"] for row in rows]
     axes.barh(range(len(rows)), values, height=0.62, color=theme.shades[0])
@@ -155,4 +157,4 @@ def _throughput(result: Result, theme: Theme) -> Figure:
 
 def _load(row: dict[str, Any]) -> str:
     connections = row["connections"]
-    return f"{row['label']} · {row['clients']:,} under way · {connections} connection{'s' if connections > 1 else ''}"
+    return f"{row['label']} · {row['clients']:,} in flight · {connections} connection{'s' if connections > 1 else ''}"

@@ -20,7 +20,7 @@ _HOUR_S = 3600.0
 _MINUTE_S = 60.0
 _PANELS = 6
 _SIZES = {
-    "own_mib": "memory of each replica, without the pages of its files, MiB",
+    "own_mib": "memory of each replica, excluding file-backed pages, MiB",
     "rss_mib": "resident memory of each replica (RSS), MiB",
     "disk_mib": "files of each replica, log and state, MiB",
 }
@@ -37,7 +37,7 @@ def charts(result: Result) -> Iterator[Chart]:
 
 def _steady(result: Result, theme: Theme) -> Figure:
     facts = result["facts"][0]
-    title = f"{span(facts['summary']['seconds'])} of one load, {_kills_in_words(facts)}"
+    title = f"{span(facts['summary']['seconds'])} of constant load, {_kills_in_words(facts)}"
     figure, grid = new_figure(
         theme, title, f"{machine_line(result)}\n{_caption(result, facts)}", rows=_PANELS, size=(9.2, 11.2), sharex=True
     )
@@ -71,24 +71,26 @@ def span(seconds: float) -> str:
 
 def _kills_in_words(facts: dict[str, Any]) -> str:
     kills = facts["summary"]["kills"]
-    return f"{kills} {'kill' if kills == 1 else 'kills'}" if kills else "nobody killed"
+    return f"{kills} {'kill' if kills == 1 else 'kills'}" if kills else "no kills"
 
 
 def _caption(result: Result, facts: dict[str, Any]) -> str:
     settings, found = result["settings"], facts["summary"]
-    states = {True: "all states the same", False: "STATES DIFFER", None: "states not compared"}[found["states_agree"]]
+    states = {True: "all replica states equal", False: "STATES DIFFER", None: "states not compared"}[
+        found["states_agree"]
+    ]
     load = f"{settings['clients']:,} callers over {settings['connections']} connections"
     checked = (
         f"{found['answered_sum']:,} answers checked: {found['lost']:,} lost, {found['doubled']:,} doubled · {states} · "
-        f"{found['elections_unprovoked']:,} elections without a cause"
+        f"{found['elections_unprovoked']:,} elections not caused by a kill"
     )
-    return f"{load}, {settings['value_bytes']} bytes beside each counter, {settings['replicas']} replicas\n{checked}"
+    return f"{load}, {settings['value_bytes']} bytes of padding per counter, {settings['replicas']} replicas\n{checked}"
 
 
 def _throughput(axes: Axes, facts: dict[str, Any], unit_s: float, theme: Theme) -> None:
     xs = [each["at_s"] / unit_s for each in facts["intervals"]]
     ys = [each["answered"] / each["length_s"] for each in facts["intervals"]]
-    _title(axes, f"commands a second (median {statistics.median(ys):,.0f})", theme)
+    _title(axes, f"commands per second (median {statistics.median(ys):,.0f})", theme)
     axes.plot(xs, ys, color=theme.shades[0], linewidth=1.4)
 
 

@@ -117,7 +117,9 @@ class Call:
             return failed(OutcomeUnknown(str(error)), self.done[-1])
         if self.is_once and not self.key:
             return failed(
-                error, instance, again="Look there first: without an Idempotency-Key, a retry may create a duplicate"
+                error,
+                instance,
+                again="Check before retrying: without an Idempotency-Key, a retry may create a duplicate",
             )
         return failed(error, instance)
 

@@ -142,7 +142,7 @@ async def advance(view: View) -> Response:
     if refusal is None:
         return view.go("/desk")
     if isinstance(refusal, TransitionRefused) and refusal.status in (Status.REFUND_DUE, Status.REFUNDED):
-        return await desk(view, 409, f"Order {order} was cancelled, and its money goes back: do not send it.")
+        return await desk(view, 409, f"Order {order} was cancelled and is being refunded: do not ship it.")
     return await desk(view, 409, f"{refusal}.")
 
 
@@ -156,11 +156,13 @@ async def take_back(view: View) -> Response:
     came = {name[6:]: parse_quantity(text or "0") for name, text in form.items() if name.startswith("units-")}
     lines = [Wanted(sku, units) for sku, units in came.items() if units]
     if not lines:
-        return await show_order(view, 422, "Write how many pieces came back; nothing was recorded.")
+        return await show_order(view, 422, "Enter how many items were returned; nothing was recorded.")
     seen = parse_seen(form, "units")
     result = await view.run(ReturnLines(order, form.get("reference", ""), lines, tells_kinds=True, units=seen))
     if isinstance(result, InvalidField) and result.field == "lines":
-        return await show_order(view, 409, "More came back than was sent; count again. Nothing was recorded.")
+        return await show_order(
+            view, 409, "More items were returned than were shipped; count again. Nothing was recorded."
+        )
     if isinstance(result, Refusal):
         return await show_order(view, 409, f"{result}.")
     return view.go(f"/orders/{quote(order)}")

@@ -52,14 +52,14 @@ POLICY = (
 SAFETY = {"content-security-policy": POLICY, "x-content-type-options": "nosniff", "referrer-policy": "same-origin"}
 """The security headers of every page, including error pages."""
 STATUS_WORDS = {
-    Status.PLACED: "waits for payment",
+    Status.PLACED: "awaiting payment",
     Status.PAID: "paid",
     Status.SHIPPED: "on its way",
     Status.DELIVERED: "delivered",
     Status.CANCELLED: "cancelled",
     Status.EXPIRED: "not paid in time",
-    Status.REFUND_DUE: "money goes back",
-    Status.REFUNDED: "money went back",
+    Status.REFUND_DUE: "refund pending",
+    Status.REFUNDED: "refunded",
 }
 EMPTY_CART = answers.CartAnswer(0, [], "", 0, 0, 0, 0, 0)
 Kind = TypeVar("Kind")

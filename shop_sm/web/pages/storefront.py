@@ -124,7 +124,7 @@ async def show_cart(view: View) -> Response:
     left = await merge_guest_cart(view, view.customer) if view.visitor else []
     names = ", ".join(one.name for one in (await view.products({line.sku for line in left})).values())
     return await view.page(
-        "cart.html", trouble=f"Your cart is full. This waits until there is room in it: {names}." if left else ""
+        "cart.html", trouble=f"Your cart is full. These items could not be added yet: {names}." if left else ""
     )
 
 
@@ -242,7 +242,9 @@ async def place_order(view: View) -> Response:
     if order.partition("-")[2] != order_of_cart(view, revision).partition("-")[2]:
         raise Problem(422, "InvalidField", "The form is not complete; load its page again.")
     if not ship_to or len(ship_to.encode()) > SHIP_TO_BYTES_MAX:
-        trouble = "This address is too long for a parcel; write it shorter." if ship_to else "Write where we send it."
+        trouble = (
+            "This address is too long for a parcel; please shorten it." if ship_to else "Enter a shipping address."
+        )
         return await check_out_page(view, 422, trouble)
     result = await view.run(
         CheckOut(
@@ -264,7 +266,7 @@ async def place_order(view: View) -> Response:
         return await check_out_page(view, 409, trouble)
     if isinstance(result, ProductChanged):
         name = (await view.products({result.sku}))[result.sku].name
-        trouble = f"{name} is not as you saw it. Nothing was ordered; this is what it is today."
+        trouble = f"{name} has changed since you looked. Nothing was ordered; here are its current details."
         return await check_out_page(view, 409, trouble)
     if isinstance(result, OutOfStock | ProductWithdrawn | MixedCurrencies):
         return await refused_cart(view, result)
@@ -285,9 +287,9 @@ async def refused_cart(view: View, why: OutOfStock | ProductWithdrawn | MixedCur
         case OutOfStock(on_hand=on_hand):
             trouble = f"There is {f'only {on_hand}' if on_hand else 'none'} left of {name}."
         case ProductWithdrawn():
-            trouble = f"We do not sell {name} any more: take it out to order the rest."
+            trouble = f"We do not sell {name} any more: remove it from your cart to order the rest."
         case MixedCurrencies():
-            trouble = f"{name} is sold in another currency than the rest, and an order has one."
+            trouble = f"{name} is sold in a different currency than the other items, so it needs a separate order."
     return await view.page("cart.html", 409, cart=cart, trouble=f"{trouble} Nothing was ordered.")
 
 
@@ -311,9 +313,7 @@ async def show_order(view: View, status: int = 200, trouble: str = "", attempt: 
     """
     order = await own_order(view)
     if PLACED_BEFORE in view.request.query_params:
-        trouble = (
-            "This was ordered before, and what you changed since is not in it. To change it, cancel it and order again."
-        )
+        trouble = "This order was already placed, without your later changes. To change it, cancel it and order again."
     return await view.page(
         "order.html",
         status,

@@ -101,7 +101,7 @@ class TestProvider:
             return "The card was declined. You have not been charged."
         is_first = await self._record_step("authorised", reference, f"{amount_minor} {currency}")
         if self._is_done("released", reference):
-            return "This payment was given up, and you have not been charged. Begin a new one."
+            return "This payment was cancelled, and you have not been charged. Start a new one."
         if number.endswith("0119") and is_first:
             raise TimeoutError
         return ""

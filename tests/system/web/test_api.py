@@ -133,9 +133,9 @@ async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
     town.log.trouble = 1.0
     requests: list[tuple[Visit, str, str, dict[str, Any], str]] = [
         (ann, "POST", "/api/orders", TEA, "without an Idempotency-Key, a retry may create a duplicate"),
-        (ann, "POST", f"{where}/payment", {"card": "4242424242424242"}, "it counts once"),
-        (ann, "PUT", "/api/cart/sencha", {"quantity": 1}, "it counts once"),
-        (merchant, "POST", "/api/products/sencha/adjustments", {"delta": 1, "reference": "d-1"}, "it counts once"),
+        (ann, "POST", f"{where}/payment", {"card": "4242424242424242"}, "applied only once"),
+        (ann, "PUT", "/api/cart/sencha", {"quantity": 1}, "applied only once"),
+        (merchant, "POST", "/api/products/sencha/adjustments", {"delta": 1, "reference": "d-1"}, "applied only once"),
     ]
     for visit, method, url, body, words in requests:
         for _ in range(20):

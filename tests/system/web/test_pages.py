@@ -177,7 +177,7 @@ async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(to
     second = await visit.post("/checkout", **form, ship_to="Ann, 3 New Street, Rome")
     assert second.location.startswith(first.location)
     page = await visit.get(second.location)
-    assert "what you changed since is not in it" in page.words
+    assert "without your later changes" in page.words
     assert ADDRESS in page.words
     assert orders(town) == 1
 
@@ -191,7 +191,7 @@ async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None
     shop.do(WithdrawProduct("kyusu"))
     answer = await visit.post("/checkout", **form)
     assert answer.status == 409
-    assert "We do not sell Side-handled teapot, brick clay any more: take it out" in answer.words
+    assert "We do not sell Side-handled teapot, brick clay any more: remove it" in answer.words
     assert "not sold any more" in (await visit.get("/cart")).words
     await visit.post("/cart", remove="kyusu", **{"quantity:import": "1"})
     assert (await visit.get("/checkout")).location == "/cart"
@@ -245,7 +245,7 @@ async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -
         assert (await ann.send("PUT", f"/api/cart/p-{number}", json={"quantity": 1})).status == 200
     await guest.post("/cart", **{"quantity:sencha": "2", "quantity:p-7": "3"})
     assert (await guest.post("/sign-in", name="Ann", password=PASSWORD, next="/orders")).location == "/cart"
-    assert (await guest.get("/cart")).words.startswith("Your cart Your cart is full. This waits until there is room")
+    assert (await guest.get("/cart")).words.startswith("Your cart Your cart is full. These items could not be added")
     assert "Sencha, first flush" in (await guest.get("/cart")).words
     await guest.post("/cart", remove="p-8")
     assert "is full" not in (await guest.get("/cart")).words
@@ -328,7 +328,7 @@ async def test_a_customer_gets_what_she_saw(town: Town) -> None:
     shop.do(pink)
     answer = await ann.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
     assert (answer.status, orders(town)) == (409, 0)
-    assert "Morning mug, pink is not as you saw it. Nothing was ordered" in answer.words
+    assert "Morning mug, pink has changed since you looked. Nothing was ordered" in answer.words
     where = (await ann.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)).location
     await ann.post(f"{where}/pay", **(await ann.get(where)).fields(f"{where}/pay"))
     shop.do(blue)

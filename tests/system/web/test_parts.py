@@ -269,7 +269,10 @@ async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town
     before = town.log.shop.stock("sencha")
     assert "came back" not in (await ann.get(page)).words
     form = (await merchant.get(page)).fields(f"/desk{page}/return")
-    for units, told in (("0", "Write how many pieces came back"), ("9", "More came back than was sent")):
+    for units, told in (
+        ("0", "Enter how many items were returned"),
+        ("9", "More items were returned than were shipped"),
+    ):
         assert told in (await merchant.post(f"/desk{page}/return", **form | {"units-sencha": units})).words
     form["units-sencha"] = "1"
     for _ in range(2):
@@ -321,7 +324,7 @@ async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None
     await cancel(ann, where.replace("/desk", "/api"))
     answer = await merchant.post(where, ship="yes", **desk.fields(where))
     assert answer.status == 409
-    assert "do not send it" in answer.words
+    assert "do not ship it" in answer.words
     for _ in range(2):
         assert (await merchant.post(other, ship="yes", **desk.fields(other))).location == "/desk"
 

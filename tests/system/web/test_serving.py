@@ -15,9 +15,9 @@ from shop_sm.web.server import LimitedProtocol, listening
 HALVES = [
     (b"", b""),
     (b"\r\n", b""),
-    (b"GET / HT", b"HTTP/1.1 408 Too slow"),
-    (b"GET / HTTP/1.1\r\nhost: a\r\n", b"HTTP/1.1 408 Too slow"),
-    (b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 408 Too slow"),
+    (b"GET / HT", b"HTTP/1.1 408 Request timed out"),
+    (b"GET / HTTP/1.1\r\nhost: a\r\n", b"HTTP/1.1 408 Request timed out"),
+    (b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 408 Request timed out"),
     (b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.1 204 No Content"),
     (b"GET / HTTP/1.1\r\n\r\nGET", b"HTTP/1.1 204 No Content"),
 ]

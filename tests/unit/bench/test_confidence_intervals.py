@@ -94,4 +94,4 @@ def test_latency_and_cpu_are_ours_divided_by_theirs() -> None:
 
 def test_the_table_says_whether_a_ratio_differs_from_one() -> None:
     assert describe(Ratio(0.95, (0.92, 0.98), 10)) == "yes, 5.0 % lower"
-    assert describe(Ratio(1.01, (0.98, 1.04), 10)) == "not shown (-2.0 to +4.0 %)"
+    assert describe(Ratio(1.01, (0.98, 1.04), 10)) == "not significant (-2.0 to +4.0 %)"

@@ -123,13 +123,13 @@ def test_a_caption_says_what_ran_and_who_is_asked() -> None:
     said = " ".join(figure.texts[1].get_text().split())
     assert this_build().words in said
     assert said.count("NATS 1.0") == said.count("etcd 1.0") == 1
-    assert "Durable when answered: replog" in said
-    assert "Asked: replog" in said
+    assert "Durability at reply: replog" in said
+    assert "Clients connect to: replog" in said
 
 
 def test_a_caption_calls_no_latency_a_median_of_rounds() -> None:
     """The caption explains how rounds are aggregated, unless there is only one round."""
-    assert rounds_line(result(), "x") == "5 rounds of 6 s: rates and CPU are medians, latencies of all together · x"
+    assert rounds_line(result(), "x") == "5 rounds of 6 s: rates and CPU are medians, latencies are pooled · x"
     assert rounds_line(result(settings={"rounds": 1, "seconds": 0.5})) == "one round of 0.5 s"
 
 

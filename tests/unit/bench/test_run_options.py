@@ -40,7 +40,7 @@ def test_less_than_none_is_refused(words: tuple[str, ...]) -> None:
 def test_a_value_that_no_command_can_hold_is_refused(words: tuple[str, ...]) -> None:
     """A value too large for one command is rejected, because every put would fail."""
     build_app(words).parse_args([*words, str(VALUE_BYTES_LARGEST)])
-    assert "do not fit into a command" in refusal(*words, str(VALUE_BYTES_LARGEST + 1))
+    assert "does not fit into a command" in refusal(*words, str(VALUE_BYTES_LARGEST + 1))
 
 
 def test_a_mistyped_data_folder_is_refused(tmp_path: Path) -> None:

@@ -189,7 +189,7 @@ def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
     ended = subprocess.run(["sh", "-c", command, program], capture_output=True, text=True)
     assert (ended.returncode, ended.stderr) == (
         4,
-        "it was refused, and nothing was done, but the result could not be written to stdout: "
+        "the command was refused and changed nothing, but the result could not be written to stdout: "
         "No space left on device\n",
     )
 

@@ -452,15 +452,15 @@ def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> 
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
     refund = ("order", "refund", "o-1", "--amount", "7.5")
-    assert shop(*refund).err == "error: nothing is owed for o-1.\n"
+    assert shop(*refund).err == "error: no refund was recorded: nothing is owed for o-1.\n"
     log.shop.do(CancelLines("o-1", "b1", [Wanted("tea-250", 1)]))
     done = shop("order", "refund", "o-1", "--for", "b1", "--amount", "2.50")
     for words in (refund, (*refund, "--for", "b1")):
         again = shop(*words)
         assert again.code == ExitCode.REFUSED
         assert (
-            again.err
-            == f"error: nothing is owed for o-1; 2.50 USD was refunded {done.out.partition('refunded ')[2][:-1]}.\n"
+            again.err == f"error: no refund was recorded: "
+            f"nothing is owed for o-1; 2.50 USD was refunded {done.out.partition('refunded ')[2][:-1]}.\n"
         )
     assert "no paid cancellation b2" in shop(*refund, "--for", "b2", "--for", "b1").err
 

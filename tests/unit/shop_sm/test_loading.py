@@ -149,6 +149,6 @@ async def test_another_file_of_the_same_name_is_not_taken_for_loaded(monkeypatch
     await Loader(ShopClient(log), january, outstanding=8).load()
     february = Import(january.name, [attrs.evolve(one, day=one.day + 31) for one in january.purchases])
     before = log.submitted
-    with pytest.raises(ConfigError, match="of another file called sample; pass a different --name"):
+    with pytest.raises(ConfigError, match="a different file that is also named sample; pass a different --name"):
         await Loader(ShopClient(log), february, outstanding=8).load()
     assert log.submitted == before

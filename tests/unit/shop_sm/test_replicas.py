@@ -73,7 +73,7 @@ async def test_nothing_is_sent_while_a_replica_is_older(
         await eventually(lambda: not nursery.child_tasks)
         assert "n3 did not answer" in caplog.text
         await shop.register_customer("c-1", "Ann")
-    assert caplog.text.count("waiting to begin") <= 3
+    assert caplog.text.count("before sending commands") <= 3
 
 
 async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
@@ -96,7 +96,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
             found = await survey_replicas(log, 4 * DEADLINE_S)
             assert found == Survey((), ("n3",), ("n3",))
             await wait_for_replicas(log)
-    assert "waiting to begin: n3 accepts connections but does not answer" in caplog.text
+    assert "before sending commands: n3 accepts connections but does not answer" in caplog.text
     assert "n3 did not answer" in caplog.text
 
 

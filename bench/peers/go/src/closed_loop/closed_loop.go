@@ -178,7 +178,7 @@ const FailurePause = 2 * time.Millisecond
 func ReadPlan() Plan {
 	endpoints := flag.String("endpoints", "", "host:port,...")
 	connections := flag.Int("connections", 16, "clients, each with a connection of its own")
-	outstanding := flag.Int("outstanding", 256, "operations under way")
+	outstanding := flag.Int("outstanding", 256, "operations in flight")
 	valueBytes := flag.Int("value-bytes", 175, "")
 	keys := flag.Int("keys", 1000, "distinct keys")
 	warmup := flag.Float64("warmup-s", 1, "")

@@ -204,7 +204,7 @@ def _check_kind(_config: object, attribute: attrs.Attribute[Any], value: Any) ->
     kind: type = attribute.default.factory  # type: ignore[union-attr]
     if not isinstance(value, kind):
         name = kind.__name__
-        raise TypeError(f"{attribute.name} must be a {name}, not a {_kind(value)}: {attribute.name}={name}(...)")
+        raise TypeError(f"{attribute.name} must be a {name}, not a {_kind(value)}; pass {attribute.name}={name}(...)")
 
 
 def _check_text(_config: object, attribute: attrs.Attribute[Any], value: Any) -> None:

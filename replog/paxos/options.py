@@ -110,8 +110,8 @@ class PaxosOptions:
             raise ValueError(f"accept_ahead_slots_max must be at most {ACCEPT_AHEAD_MAX:,}")
         if self.accept_ahead_slots_max < self.window_slots:
             raise ValueError(
-                f"accept_ahead_slots_max ({self.accept_ahead_slots_max}) must be at least "
-                f"window_slots ({self.window_slots}): followers would refuse what a leader may send"
+                f"accept_ahead_slots_max ({self.accept_ahead_slots_max}) must be at least window_slots "
+                f"({self.window_slots}): otherwise followers would reject proposals that the leader may send"
             )
         if self.window_bytes < self.batch_bytes_max:
             raise ValueError(

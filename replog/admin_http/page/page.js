@@ -1,4 +1,4 @@
-// The cluster at a glance. It asks the node that it came from, and nobody else; what it shows is text, never markup.
+// The cluster at a glance. The page queries only the node that served it, and renders data as text, never as markup.
 
 import { Chart, SPAN_MS, element, spanOf } from "./charts.js";
 
@@ -8,13 +8,13 @@ const $ = (id) => document.getElementById(id);
 
 const WORDS = { healthy: "Healthy:", degraded: "Degraded:", contradicted: "Contradicted:", no_quorum: "No quorum:", hidden: "Hidden:", refused: "Refused:" };
 const PARTS = [
-  ["queue_ms", "waiting for its turn"],
+  ["queue_ms", "queueing"],
   ["log_write_ms", "the leader's disk"],
-  ["quorum_ms", "the other nodes"],
+  ["quorum_ms", "waiting for a quorum"],
   ["apply_ms", "the state machine"],
 ];
 
-// --- numbers as people read them ---
+// --- number formatting ---
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const number = (value) => whole.format(value);
@@ -48,7 +48,7 @@ function moment(at) {
   return element("time", { datetime: date.toISOString() }, isToday ? clock.format(date) : day.format(date));
 }
 
-// --- what the nodes did, every two seconds ---
+// --- activity history, one point every two seconds ---
 
 const points = new Map(); // by time: the whole cluster's commands, and the leader's times
 
@@ -81,19 +81,19 @@ const small = (text) => element("small", {}, text);
 
 const charts = [
   new Chart({
-    title: "Commands a second",
+    title: "Commands per second",
     lines: [(point) => point.commands],
     top: number,
     say: (point) => [point ? number(point.commands) : "–"],
   }),
   new Chart({
-    title: "Time of a command",
+    title: "Command latency",
     lines: [led("p99_ms"), led("p50_ms")],
     top: milliseconds,
-    say: (point) => (point?.slots ? [milliseconds(point.p50_ms), small(` usually, ${milliseconds(point.p99_ms)} for 1 in 100`)] : [small("no commands")]),
+    say: (point) => (point?.slots ? [milliseconds(point.p50_ms), small(` p50, ${milliseconds(point.p99_ms)} p99`)] : [small("no commands")]),
   }),
   new Chart({
-    title: "Where that time goes",
+    title: "Latency by stage",
     lines: PARTS.map(([name]) => led(name)),
     isStacked: true,
     top: milliseconds,
@@ -140,7 +140,7 @@ for (const { plot } of charts) {
 
 const drawn = new Map();
 
-// Build a part anew only if what it shows has changed: a selection or a focus in it stays.
+// Rebuild a section only if its data has changed, so that a text selection or the focus survives.
 function fill(id, shown, build) {
   const text = JSON.stringify(shown);
   if (drawn.get(id) === text) return;
@@ -155,12 +155,12 @@ function showVerdict({ report, nodes }) {
   fill("summary", report.summary, (summary) => [`${summary}.`]);
   const leader = nodes[report.leader];
   const since = leader?.leader_since_ms && leader.activity.at_ms ? leader.activity.at_ms - leader.leader_since_ms : 0;
-  fill("leader", leader ? `${report.leader} has led for ${span(since)}.` : "Nobody leads.", (text) => [text]);
+  fill("leader", leader ? `${report.leader} has led for ${span(since)}.` : "There is no leader.", (text) => [text]);
   $("steps").hidden = !report.next_steps.length;
   fill("steps", report.next_steps, (steps) => steps.map(written));
 }
 
-// A sentence, with what stands between backticks as something to type.
+// Render a sentence, with the text between backticks as code.
 function written(sentence) {
   const parts = (sentence.charAt(0).toUpperCase() + sentence.slice(1)).split("`");
   return element("p", {}, parts.map((part, place) => (place % 2 ? element("code", {}, part) : part)));
@@ -169,12 +169,12 @@ function written(sentence) {
 const MEANINGS = [
   "",
   "",
-  "Slots that are chosen and not applied here yet",
-  "How long it takes to answer the leader",
+  "Committed slots that this node has not applied yet",
+  "Heartbeat round-trip time from the leader",
   "99 of 100 writes to its log are durable within this time",
-  "Its log and its state",
-  "On the disk of its directory",
-  "The share of the time that its event loop works",
+  "Disk space used by the log and the state",
+  "Free space on the data directory's disk",
+  "The fraction of the time that the event loop is busy",
 ];
 const headings = ["Node", "State", "Behind", "Answers in", "Disk sync", "Disk used", "Free", "Busy"];
 
@@ -231,7 +231,7 @@ function showSlow({ nodes }) {
     .sort((one, other) => other.total_ms - one.total_ms)
     .slice(0, 8);
   fill("slow", slots, (shown) => {
-    if (!shown.length) return element("p", { class: "quiet" }, "Nothing that the nodes which answer know of.");
+    if (!shown.length) return element("p", { class: "quiet" }, "The reachable nodes report no recent commands.");
     const rows = shown.map((slot) => {
       const parts = PARTS.map(([name, words], place) => {
         const part = element("span", { class: `part-${place + 1}`, title: `${words}: ${milliseconds(slot[name])}` });
@@ -254,21 +254,21 @@ function showSlow({ nodes }) {
 }
 
 const SENTENCES = {
-  became_leader: () => "began to lead",
-  stepped_down: ({ reason }) => `leads no more: ${reason}`,
-  peer_connected: ({ peer }) => `is linked with ${peer}`,
-  peer_disconnected: ({ peer }) => `lost its link with ${peer}`,
-  peer_silent: ({ peer }) => `hears nothing of ${peer}`,
+  became_leader: () => "became leader",
+  stepped_down: ({ reason }) => `stepped down: ${reason}`,
+  peer_connected: ({ peer }) => `connected to ${peer}`,
+  peer_disconnected: ({ peer }) => `lost its connection to ${peer}`,
+  peer_silent: ({ peer }) => `receives nothing from ${peer}`,
   link_dial: ({ other, reason }) => `can't reach ${other}: ${reason}`,
-  disk_stalled: ({ seconds }) => `waits for its disk for ${Number(seconds).toFixed(1)} s`,
-  storage_full: () => "has no room left and refuses commands",
-  storage_has_room: () => "has room again",
-  state_transfer_began: ({ peer }) => `fetches the state of n${peer}`,
-  state_installed: () => "goes on from the state that it fetched",
-  membership_changed: ({ version }) => `follows version ${version} of the members`,
-  turn_took_long: ({ seconds }) => `did nothing else for ${seconds} s`,
-  slot_damaged: () => "found a damaged record, and fetches it from the others",
-  damage_repaired: () => "has repaired a damaged record",
+  disk_stalled: ({ seconds }) => `has waited for its disk for ${Number(seconds).toFixed(1)} s`,
+  storage_full: () => "is out of space and refuses commands",
+  storage_has_room: () => "has free space again",
+  state_transfer_began: ({ peer }) => `is fetching a snapshot from n${peer}`,
+  state_installed: () => "installed a snapshot",
+  membership_changed: ({ version }) => `adopted membership version ${version}`,
+  turn_took_long: ({ seconds }) => `blocked its event loop for ${seconds} s`,
+  slot_damaged: () => "found a corrupt record and is fetching it from its peers",
+  damage_repaired: () => "repaired a corrupt record",
   stopped: () => "was stopped",
 };
 const UNTOLD = new Set(["leader_changed", "leader_lost", "became_candidate", "admin_listening", "link_greeting"]);
@@ -282,7 +282,7 @@ function showEvents({ nodes }) {
   const told = Object.entries(nodes).flatMap(([name, status]) => status.events.map((event) => ({ name, ...event })));
   told.sort((one, other) => other.at_ms - one.at_ms);
   marks = told.filter(({ event }) => event === "became_leader").map(({ at_ms }) => at_ms);
-  const pairs = new Map(); // both ends tell of a link
+  const pairs = new Map(); // both ends report each connection event
   const shown = told.filter(({ name, event, facts, at_ms }) => {
     if (UNTOLD.has(event)) return false;
     if (!facts.peer || !event.startsWith("peer_")) return true;
@@ -294,7 +294,7 @@ function showEvents({ nodes }) {
   fill("events", shown.slice(0, 12), (events) =>
     events.length
       ? events.map((event) => element("li", {}, moment(event.at_ms), element("span", { class: event.level }, sentence(event.name, event))))
-      : element("li", { class: "quiet" }, "Nothing since the nodes started."),
+      : element("li", { class: "quiet" }, "No events since the nodes started."),
   );
 }
 
@@ -315,26 +315,26 @@ function showFoot({ asked: own, report, nodes }) {
     element("span", {}, `Cluster ${cluster.slice(0, 4)}..${cluster.slice(-2)}`),
     element("span", {}, `Release ${release}`),
     element("a", { href: "/metrics" }, "Metrics"),
-    element("a", { href: "/status.json" }, "All of it as JSON"),
+    element("a", { href: "/status.json" }, "Full status as JSON"),
   ]);
 }
 
 // --- live ---
 
 let heardAt = 0;
-let others = []; // pages of other nodes, as they were told last
+let others = []; // the other nodes' status pages, as last reported
 
-// Whoever can't ask does not know: the last verdict is no verdict.
+// If the node cannot be reached, the last verdict is stale and must not be shown as current.
 function showAge() {
   if (Date.now() - heardAt <= STALE_MS) return;
   document.body.className = "unknown";
-  document.title = "Not known · replog";
-  fill("word", "Not known:", (word) => [word]);
+  document.title = "Unknown · replog";
+  fill("word", "Unknown:", (word) => [word]);
   fill("summary", "the node that serves this page does not answer.", (text) => [text]);
   $("steps").hidden = true;
   fill("leader", [heardAt, others], ([at, pages]) => [
-    at ? `What is below is from ${clock.format(at)}. ` : "",
-    ...(pages.length ? ["Look from ", ...pages.flatMap((page, place) => [place ? ", " : "", pageLink(page)]), "."] : []),
+    at ? `The data below is from ${clock.format(at)}. ` : "",
+    ...(pages.length ? ["Try ", ...pages.flatMap((page, place) => [place ? ", " : "", pageLink(page)]), "."] : []),
   ]);
 }
 

@@ -239,7 +239,7 @@ def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list
 
 def _is_unreachable(standing: QuorumAnalysis) -> bool:
     """Return whether no node answered at all. The number of voters is then unknown, so the summary must not give it."""
-    return not standing.strangers and all(
+    return not standing.foreign_nodes and all(
         member.node == UNNAMED and not (member.up or member.is_refusing) for member in standing.members
     )
 
@@ -333,7 +333,7 @@ def _not_following(standing: QuorumAnalysis) -> Iterator[str]:
         is_linked = standing.reach.is_linked(leader.node, member.node)
         is_late = member.is_doubted or (member.is_fetching and not member.leader)
         if member.up and is_linked and not (standing.follows(member) or is_late):
-            yield f"{member.node} follows {member.leader or 'nobody'}"
+            yield f"{member.node} follows {member.leader or 'no leader'}"
 
 
 def _lost_links(standing: QuorumAnalysis) -> Iterator[tuple[str, str]]:
@@ -391,10 +391,10 @@ def _divergence_advice(standing: QuorumAnalysis) -> str:
 
 def _other_clusters(standing: QuorumAnalysis) -> list[str]:
     """Return a message if nodes of other clusters answered. They do not count towards this cluster's quorum."""
-    if not standing.strangers:
+    if not standing.foreign_nodes:
         return []
-    clusters = 1 + len({member.cluster_id for member in standing.strangers})
-    where = ", ".join(member.address for member in standing.strangers)
+    clusters = 1 + len({member.cluster_id for member in standing.foreign_nodes})
+    where = ", ".join(member.address for member in standing.foreign_nodes)
     return [f"another cluster answers at {where}: the addresses belong to {clusters} different clusters"]
 
 
@@ -492,7 +492,7 @@ def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
             f"{f'unless {away} is there: ' * bool(away)}take {unknown} out of the endpoints (--endpoints, "
             "REPLOG_ENDPOINTS), or let nodes join there (`replog join`)."
         )
-    if standing.strangers:
+    if standing.foreign_nodes:
         yield "specify the endpoints of one cluster only; if you did, a member's address is wrong."
 
 

@@ -121,7 +121,7 @@ class QuorumAnalysis:
 
     Attributes:
         members: The reports of this cluster's members.
-        strangers: Nodes of other clusters that answered at the polled addresses.
+        foreign_nodes: Nodes of other clusters that answered at the polled addresses.
         total: The number of voters in the membership.
         reach: The connection graph of the working voters.
         spare: The number of further failures that the cluster survives; -1 if it has no quorum.
@@ -129,7 +129,7 @@ class QuorumAnalysis:
     """
 
     members: Sequence[MemberReport]
-    strangers: Sequence[MemberReport]
+    foreign_nodes: Sequence[MemberReport]
     total: int
     reach: Connectivity
     spare: int
@@ -207,7 +207,7 @@ class QuorumAnalysis:
         another cluster. A survivor is recognized because it remembers other data directory ids for a quorum of the
         voters.
         """
-        return [member for member in self.strangers if member.is_namesake and len(member.disowned) >= self.quorum]
+        return [member for member in self.foreign_nodes if member.is_namesake and len(member.disowned) >= self.quorum]
 
     def recovery_advice(self, voter: MemberReport) -> str:
         """Return the operator advice for a voter that is running but has stopped voting.
@@ -252,7 +252,7 @@ def analyze_quorum(members: Sequence[MemberReport], voter_count: int, cluster_id
     spare = reach.survives()
     return QuorumAnalysis(
         members=own,
-        strangers=[member for member in members if member.cluster_id not in ("", cluster_id)],
+        foreign_nodes=[member for member in members if member.cluster_id not in ("", cluster_id)],
         total=voter_count,
         reach=reach,
         spare=spare,

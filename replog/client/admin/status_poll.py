@@ -167,8 +167,8 @@ def _separate_namesakes(views: Sequence[_PollResult]) -> Sequence[_PollResult]:
     """
     found = [view for view in views if view.node and view.lineage != UNKNOWN]
     others = [[other for other in found if one.differs_from(other)] for one in found]
-    strangers = min(filter(None, others), key=len, default=[])  # A node without a genesis yet matches both clusters.
-    return [attrs.evolve(view, cluster_id=_NAMESAKE) if view in strangers else view for view in views]
+    foreign = min(filter(None, others), key=len, default=[])  # A node without a genesis yet matches both clusters.
+    return [attrs.evolve(view, cluster_id=_NAMESAKE) if view in foreign else view for view in views]
 
 
 def _view(answer: Answer[Status]) -> _PollResult:

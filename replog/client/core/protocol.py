@@ -192,7 +192,10 @@ class ClientProtocol:
     def _situation(self) -> str:
         """Explain why a read timed out, for its error message."""
         if self.reads.is_held(self.session.answered_below):
-            return "The read waited for an earlier command of this client that was given up and has no answer yet."
+            return (
+                "The read waited for an earlier command of this client that timed out or was cancelled and has no "
+                "reply yet."
+            )
         return self.connection.situation()
 
     def judge(self, flow: Flow, now_s: float) -> Verdict:

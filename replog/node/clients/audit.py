@@ -20,7 +20,8 @@ class Audit:
     def __init__(self, log: EventLog) -> None:
         self._log = log
         self.now_s = 0.0
-        """The time of the current turn. Reading no clock keeps the audit events the same when a recording is replayed.
+        """The time of the current driver iteration. Reading no clock keeps the audit events the same when a recording
+        is replayed.
         """
         self._readers: WeakSet[Caller] = WeakSet()
         self._refused: set[tuple[str | int, str]] = set()

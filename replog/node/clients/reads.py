@@ -25,7 +25,8 @@ from .refusals import REASONS
 ANSWERS_BYTES_MAX = 4 * 2**20
 """The limit on unsent answers for one connection. Further queries run once the client has read them (backpressure)."""
 ANSWERS_A_TURN_BYTES = 8 * 2**20
-"""The limit on answers produced in one turn, before they are sent or counted against ``net.memory_budget``."""
+"""The limit on answers produced in one driver iteration, before they are sent or counted against ``net.memory_budget``.
+"""
 _REQUEST_BYTES = 64
 """The approximate memory overhead of one request."""
 _REQUEST_COST = 100

@@ -23,7 +23,9 @@ from .position import NodePosition
 FOLLOW_PIECE_SLOTS = 64
 FOLLOW_PIECE_BYTES = 512 * 1024
 FED_A_TURN_BYTES = 2**20
-"""The limit on log bytes read per turn. Encoding and encryption happen later, so the turn's clock cannot limit them."""
+"""The limit on log bytes read per driver iteration. Encoding and encryption happen later, so the iteration's time
+budget cannot limit them.
+"""
 LEADERLESS_S_MAX = 2.0
 """Longer than an election takes. A node that has no leader for this long may be partitioned."""
 

@@ -66,7 +66,8 @@ class Thrifty:
         self.due_s = math.inf
         """The time from which ``send_due`` has something to send."""
         self.deadline_s = math.inf
-        """The latest time to call ``send_due``. It is after ``due_s``, because another turn usually comes in between.
+        """The latest time to call ``send_due``. It is after ``due_s``, because another driver iteration usually comes
+        in between.
         """
 
     def follow(self, peers: Iterable[NodeId]) -> None:

@@ -27,7 +27,7 @@ from replog.wire.status import SlowSlot
 STAGES: Final = ("queue", "log_write", "quorum", "apply")
 COUNTED_AT_ONCE: Final = 64
 LONG_TURN_S: Final = 0.01
-"""A turn that takes at least this long is reported to ``on_long_turn``."""
+"""A driver iteration that takes at least this long is reported to ``on_long_turn``."""
 SLOW_KEPT: Final = 16
 SLOW_FOR_MS: Final = 600_000
 """The slowest slots are retained for at least this long, and at most twice as long."""
@@ -97,7 +97,7 @@ class SlotTimes:
         self.waits_since_s: float | None = None
         """The arrival time of the oldest waiting client request; None if no request is waiting."""
         self.time_ms = 0
-        """The wall-clock time of the current turn."""
+        """The wall-clock time of the current driver iteration."""
         self.slowest = Slowest()
 
     @property

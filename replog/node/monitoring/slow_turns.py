@@ -11,10 +11,12 @@ import math
 from replog.node.event_log import EventLog
 
 LONG_S = 0.1
-"""A turn that takes at least this long is logged. It equals the default heartbeat interval."""
+"""An event-loop iteration that takes at least this long is logged. It equals the default heartbeat interval."""
 SAY_AGAIN_S = 10.0
 FAR_LONGER = 10
-"""A turn this many times longer than the last logged one bypasses the rate limit, because it may have a new cause."""
+"""An event-loop iteration this many times longer than the last logged one bypasses the rate limit, because it may have
+a new cause.
+"""
 
 
 class LongTurns:
@@ -26,7 +28,7 @@ class LongTurns:
         self._logged_duration_s = 0.0
         self._suppressed = 0
         self.total_s = 0.0
-        """The total duration of all turns, slow or not. The node adds to it after each turn."""
+        """The total duration of all event-loop iterations, slow or not. The node adds to it after each one."""
 
     def on_turn(self, seconds: float, now_s: float, applied_through: int) -> None:
         """Warn about an event-loop iteration that started at ``now_s`` if it took ``LONG_S`` seconds or more."""

@@ -62,7 +62,7 @@ _T = TypeVar("_T")
 
 RECORD_BYTES_MIN = 2**20
 OLDER, NEWEST, BEFORE = ".older", ".newest", ".before"
-"""File name suffixes for the two rotating files of recent turns, and for the previous run's recording."""
+"""File name suffixes for the two rotating files of recent driver iterations, and for the previous run's recording."""
 
 _encode = msgspec.msgpack.Encoder().encode
 

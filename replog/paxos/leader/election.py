@@ -265,7 +265,7 @@ class Election:
         return self._unhappy_rounds >= rounds
 
     def should_raise_ballot(self) -> bool:
-        """Return whether this leader must start a higher ballot to win back a voter.
+        """Return whether this leader must start a higher ballot, because a voter rejects its current one.
 
         That is needed when the voter has promised a higher ballot that has no leader. The voter's own report decides
         whether that ballot has a leader, because this node may be unable to reach one that exists. Otherwise two

@@ -42,9 +42,9 @@ class Outbox:
         self.node = node
         self._membership_version = membership_version
         self.local: deque[Message] = deque()
-        """This node's messages to itself that depend on no write. ``Replica`` handles them before the turn ends."""
+        """This node's messages to itself that depend on no write. ``Replica`` handles them in the same iteration."""
         self.chosen_through: Slot | None = None
-        """A commit position to store with the next log write. It is kept across turns that have no write."""
+        """A commit position to store with the next log write. It is kept across iterations that have no write."""
         self.clear()
 
     def clear(self) -> None:

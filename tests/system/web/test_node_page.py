@@ -67,7 +67,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
             window.locator("body.healthy").wait_for()
         assert f"{leader} leads, writes OK" in page.locator("h1").inner_text()
         assert page.locator("#nodes tbody tr").count() == 3
-        page.get_by_text("began to lead").first.wait_for()
+        page.get_by_text("became leader").first.wait_for()
         page.locator("figure .now", has_text="ms").first.wait_for()
         shot(page, "healthy")
         complaints, visitor.complaints = visitor.complaints, []

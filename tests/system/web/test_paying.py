@@ -23,7 +23,7 @@ async def test_what_was_let_go_is_over_for_every_process(tmp_path: Path) -> None
     one, other = TestProvider(tmp_path / "ledger"), TestProvider(tmp_path / "ledger")
     assert not await one.authorise("o-1~1", 100, "EUR", CARD)
     await one.release("o-1~1")
-    assert "given up" in await other.authorise("o-1~1", 100, "EUR", CARD)
+    assert "was cancelled" in await other.authorise("o-1~1", 100, "EUR", CARD)
     await other.capture("o-1~1")
     await other.release("o-1~1")
     steps = [json.loads(line)["what"] for line in (tmp_path / "ledger").read_text().splitlines()]
@@ -66,7 +66,7 @@ async def test_half_a_line_ends_no_payment(tmp_path: Path, torn: bytes, caplog: 
         file.write(torn)
     for _ in range(2):
         await other.release("o-1~1")
-        assert "given up" in await one.authorise("o-1~1", 100, "EUR", CARD)
+        assert "was cancelled" in await one.authorise("o-1~1", 100, "EUR", CARD)
     assert len(caplog.messages) == 2, "one of each process"
 
 

@@ -47,7 +47,7 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
         fsync_directory(path.parent)
     except OSError as error:
         raise lacking(f"{path} can't be made durable", error) or StorageError(
-            f"{path}: a write by an earlier process failed ({error}). No acknowledged data depends on "
+            f"{path}: a write failed in an earlier process ({error}). No acknowledged data depends on "
             "it. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         ) from error
     finally:

@@ -100,8 +100,6 @@ async def test_a_node_that_was_formatted_anew_counts_as_down(tmp_path: Path) -> 
         node = NodeId(parse_node(victim))
         format_directory(directory, node=node, cluster=identity.cluster, membership=identity.membership)
         await cluster.start(victim)
-        report = await looked(
-            cluster, lambda report: report.can_write and "formatted anew" in " ".join(report.next_steps)
-        )
+        report = await looked(cluster, lambda report: report.can_write and "reformatted" in " ".join(report.next_steps))
     assert (report.verdict, report.failures_survived) == ("degraded", 0)
     assert "2 of 3 voters up" in report.summary

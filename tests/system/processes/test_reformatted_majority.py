@@ -41,7 +41,7 @@ async def abstaining(cluster: LocalCluster, names: list[str]) -> list[NodeStatus
             sight = await look([cluster.endpoint(name) for name in names], timeout_s=DEADLINE_S, tls=cluster.tls)
             found = [sight.statuses[name] for name in names if name in sight.statuses]
             assert not any(status.is_voting for status in found)
-            if len(found) == len(names) and all("formatted anew" in status.problem for status in found):
+            if len(found) == len(names) and all("reformatted" in status.problem for status in found):
                 return found
             await trio.sleep(0.05)
 

@@ -38,6 +38,7 @@ _HOMES = {
     "LoggedCommand": "client",
     "MemberRemoved": "errors",
     "Members": "client",
+    "Migration": "state_machine",
     "NodeId": "paxos.ballot",
     "NodeOptions": "config",
     "NodeStatus": "wire.status",
@@ -61,6 +62,7 @@ _HOMES = {
     "Timing": "client",
     "TlsOptions": "client",
     "Unavailable": "errors",
+    "UnsupportedVersion": "errors",
     "ask_query": "client",
     "ask_status": "client",
     "ask_transfer": "client",
@@ -124,10 +126,12 @@ if TYPE_CHECKING:
     from .errors import StorageError as StorageError
     from .errors import StorageFull as StorageFull
     from .errors import Unavailable as Unavailable
+    from .errors import UnsupportedVersion as UnsupportedVersion
     from .local_cluster import LocalCluster as LocalCluster
     from .local_cluster import local_cluster as local_cluster
     from .paxos.ballot import NodeId as NodeId
     from .state_machine import Command as Command
+    from .state_machine import Migration as Migration
     from .state_machine import State as State
     from .state_machine import StateMachine as StateMachine
     from .state_machine import StateView as StateView

@@ -215,6 +215,10 @@ class StateDiverged(ReplogError):
     exit_code = 1
 
 
+class UnsupportedVersion(ConfigError):
+    """This node's code lacks the version that is in force in the log, so the node stops. Its data is intact."""
+
+
 class MemberRemoved(ReplogError):
     """This node was removed from the cluster, and the remaining members no longer need it."""
 

@@ -23,6 +23,10 @@ WRITES_MAX = 65_536
 """The maximum number of keys that one command may put or delete."""
 WRITES_BYTES_MAX = 64 * 2**20
 """The maximum total size of the values that one command may put. Values of up to 1 KiB are not counted."""
+CURSOR_BYTES_MAX = 4096
+"""The maximum length of the cursor that ``StateMachine.migrate_step`` returns."""
+VERSION_MAX = 2**31
+"""The highest version that a state machine may declare."""
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):
@@ -36,6 +40,8 @@ class Command(msgspec.Struct, frozen=True, gc=False):
         time_ms: Log time in milliseconds since the Unix epoch. It is the same on every replica, and is the only clock
             that a state machine may use. It follows the clocks of a quorum and never decreases. If it gets ahead of
             those clocks, it runs 10% slower until they catch up.
+        version: The version of the state machine that is in force in the log at this command. Code with a newer
+            version must behave like this one.
     """
 
     payload: bytes
@@ -43,10 +49,29 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     offset: int
     session: int
     time_ms: int
+    version: int = 1
 
     is_from_first_release: ClassVar[bool] = False
     """True for a command that the first release of replog logged and a migrated cluster replays. A state machine whose
     rules have changed since must apply such a command by its old rules."""
+
+
+class Migration(msgspec.Struct, frozen=True, gc=False):
+    """One step of a row migration, as passed to ``StateMachine.migrate_step``.
+
+    Attributes:
+        from_version: The version that was in force before the activation. It may be lower than ``version - 1``.
+        version: The version that is now in force.
+        cursor: What the previous step returned, or ``b""`` for the first step.
+        slot: The log slot that contains the step.
+        time_ms: Log time, as in ``Command``.
+    """
+
+    from_version: int
+    version: int
+    cursor: bytes
+    slot: Slot
+    time_ms: int
 
 
 class StateView(Protocol):
@@ -128,12 +153,22 @@ class StateMachine(abc.ABC):
 
     It must be deterministic: the same commands in the same order must produce the same writes and replies on every
     replica.
+
+    The class keywords ``version`` and ``min_version`` declare the newest and the oldest behaviour that the code has, as
+    in ``class Accounts(StateMachine, version=2, min_version=1)``. Both default to 1, and subclasses inherit them.
+    ``Command.version`` tells ``apply`` which version is in force.
     """
 
-    def __init_subclass__(cls, **arguments: object) -> None:
-        """Reject an ``apply`` or ``query`` that is a coroutine or generator function, because every call would fail."""
+    _replog_versions: tuple[int, int] = (1, 1)
+
+    def __init_subclass__(
+        cls, *, version: int | None = None, min_version: int | None = None, **arguments: object
+    ) -> None:
+        """Record the declared versions, and reject methods that are coroutine or generator functions."""
         super().__init_subclass__(**arguments)
-        for name in ("apply", "query"):
+        if version is not None or min_version is not None:
+            cls._replog_versions = _declared_versions(cls, min_version, version)
+        for name in ("apply", "query", "migrate_step"):
             method = vars(cls).get(name)
             if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
                 raise TypeError(f"{cls.__name__}.{name} must be a plain function: no async def, no yield")
@@ -160,6 +195,23 @@ class StateMachine(abc.ABC):
             request: The bytes that the client sent.
         """
 
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        """Convert some rows after a new version was activated. The default converts nothing.
+
+        The leader logs one step after another until a step returns None. A step must be deterministic, has the limits
+        of one command, and should convert a few hundred rows. Commands and queries run between the steps, so they must
+        read rows of both versions. If a step raises, its writes are rolled back and the migration pauses until the
+        version is activated again.
+
+        Args:
+            state: The replicated state.
+            migration: The two versions, and the cursor that the previous step returned.
+
+        Returns:
+            The cursor for the next step, of at most 4,096 bytes, or None when all rows are converted.
+        """
+        return None
+
     def violations(self, view: StateView) -> Iterable[str]:
         """Check the application's invariants and return a message for each violation. The default checks nothing.
 
@@ -169,3 +221,22 @@ class StateMachine(abc.ABC):
             view: The read-only state between two commands.
         """
         return ()
+
+
+def version_range(machine: StateMachine | type[StateMachine]) -> tuple[int, int]:
+    """Return the ``min_version`` and the ``version`` that a state machine's class declares."""
+    return machine._replog_versions
+
+
+def _declared_versions(cls: type[StateMachine], min_version: int | None, version: int | None) -> tuple[int, int]:
+    """Validate the class keywords of ``cls``, and complete them with the inherited values."""
+    oldest, newest = version_range(cls)
+    oldest, newest = oldest if min_version is None else min_version, newest if version is None else version
+    for name, value in (("version", newest), ("min_version", oldest)):
+        if type(value) is not int:
+            raise TypeError(f"{cls.__name__}: {name} must be an int, not {type(value).__name__}")
+        if not 1 <= value <= VERSION_MAX:
+            raise ValueError(f"{cls.__name__}: {name} must be from 1 to {VERSION_MAX:,}, not {value}")
+    if oldest > newest:
+        raise ValueError(f"{cls.__name__}: min_version ({oldest}) must not be above version ({newest})")
+    return oldest, newest

@@ -50,9 +50,19 @@ from .metadata import (
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .state_access import Reader, StagedState
-from .submissions import Commands, MalformedSubmission, SessionSettings, decode_submission
+from .submissions import (
+    Commands,
+    Control,
+    ControlEntry,
+    MalformedSubmission,
+    SessionSettings,
+    VersionEntry,
+    decode_submission,
+)
 from .time_slice import Pace, never
 from .tracebacks import TracebackLog
+from .version_gate import VersionGate
+from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions
 
 _T = TypeVar("_T")
 
@@ -90,7 +100,14 @@ _AS_IS = nullcontext()
 
 
 class Applier:
-    """Runs one state machine on one store. Only the task that owns the replica may use it."""
+    """Runs one state machine on one store. Only the task that owns the replica may use it.
+
+    Args:
+        founding_version: The cluster version at which this node founds a cluster whose log is empty.
+
+    Raises:
+        UnsupportedVersion: The state machine lacks the version that is in force in the stored state.
+    """
 
     def __init__(
         self,
@@ -100,6 +117,7 @@ class Applier:
         *,
         node_log: Any = log,
         tracebacks: TracebackLog | None = None,
+        founding_version: int = BASE_CLUSTER_VERSION,
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
         self._tracebacks = tracebacks
@@ -131,6 +149,19 @@ class Applier:
         self._pace = Pace()
         self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
         self._outcomes: list[Outcome] = []
+        self._gate = VersionGate(machine, store, self._loop, meta.apply_version, founding_version)
+        if self.log_time_ms and not self.is_bare:
+            self._gate.check(Slot(self.applied_through + 1), self.versions)
+
+    @property
+    def versions(self) -> Versions:
+        """The versions in force. The object is replaced when one of them changes."""
+        return self._gate.versions
+
+    @property
+    def local_versions(self) -> LocalVersions:
+        """What this node's code and stored state support. The object is replaced when that changes."""
+        return self._gate.local
 
     @property
     def failure(self) -> StorageError | None:
@@ -216,6 +247,9 @@ class Applier:
         decoded = self._decode(slot, value)
         run = SlotRun(slot, self._digest)
         if isinstance(decoded, Batch):
+            is_first = not self.log_time_ms
+            if not self._gate.is_supported:
+                self._gate.check_batch(slot, decoded.submissions, is_first=is_first)
             if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
                 self._begin_timeline(value, max(self.log_time_ms, decoded.time_ms))
             time_ms = self.log_time_ms = max(self.log_time_ms, decoded.time_ms)
@@ -235,6 +269,9 @@ class Applier:
                         self.submissions_malformed += 1
                     continue
                 if not isinstance(submission, Commands):
+                    if isinstance(submission, ControlEntry):
+                        yield from self._apply_control(submission, run, time_ms, is_first=is_first)
+                        continue
                     session_handler.apply(submission, run, time_ms)
                     if isinstance(submission, SessionSettings) and submission.key == SWITCH_KEY:
                         self._first_release.on_switch_entry()
@@ -277,6 +314,16 @@ class Applier:
         self.applied_through = slot
         self._outcomes = run.outcomes
 
+    def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
+        """Apply a control entry, as a generator like ``_steps``. ``is_first`` marks the first batch of the log."""
+        if self.versions.cluster < CLUSTER_VERSION_10 and not isinstance(entry, VersionEntry):
+            self.submissions_malformed += 1  # as release 0.1 does
+            return
+        match entry:
+            case _ if isinstance(entry, VersionEntry):
+                members = self.membership.version if self.membership else 1
+                yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
+
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
         """Decode a slot's value. A malformed value becomes a no-op, so that it cannot crash the replicas."""
         try:
@@ -287,6 +334,7 @@ class Applier:
             return NoOp()
         if not (self.is_bare and isinstance(decoded, Batch)):
             return decoded
+        self._gate.apply_as_witness(slot, decoded.submissions)
         if self._has_seen_all and not self.genesis:  # an older release did not record which batches it skipped
             self._begin_timeline(value, decoded.time_ms)
         return NoOp()
@@ -402,13 +450,15 @@ class Applier:
         if self.is_bare:
             self._store.put_record(BARE_KEY, b"1")
         self._session_handler.write_settings()
-        write_meta(self._store, Meta(self.applied_through, self.log_time_ms, self.digest, *self._checkpoint))
+        version = self._gate.local.prepared
+        write_meta(self._store, Meta(self.applied_through, self.log_time_ms, self.digest, *self._checkpoint, version))
         self._is_flushing, self._has_unflushed_metadata = (
             self._store.begin_flush(self.applied_through, _records_of(self._sessions)),
             False,
         )
         if self._is_flushing:
             self._loop.unflushed_bytes = 0
+            self._gate.on_flush_begun()
         return self._is_flushing
 
     def flush(self) -> None:
@@ -418,6 +468,7 @@ class Applier:
     def end_flush(self) -> None:
         """Complete a flush. Call on the thread that owns the Applier."""
         self._store.end_flush()
+        self._gate.on_flush_ended()
         self._is_flushing = False
 
     @property

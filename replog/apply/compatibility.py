@@ -3,30 +3,36 @@
 Nodes exchange them in the handshake and reject a peer that differs, naming the parameter. Otherwise the replicas would
 diverge at the first slot that depends on the parameter, with no way to tell which is right. The parameters' English
 labels are part of the wire format.
+
+Release 0.1 compares all parameters for equality. Later releases negotiate the cluster version and the Python version
+instead (``wire.profile``).
 """
 
 from __future__ import annotations
 
 import platform
 import sys
+from collections.abc import Collection
+from typing import Final
 
 import attrs
 
 from .digest import DIGEST_VERSION
 from .sessions import SessionOptions
+from .versions import BASE_CLUSTER_VERSION
 
 Terms = tuple[tuple[str, str], ...]
 
-APPLY_VERSION = 9
-"""Increment this whenever a code change could make the same slot produce a different state or reply."""
+CLUSTER_VERSION_LABEL: Final = "the replicated machine's version"
+PYTHON_LABEL: Final = "Python"
 
 
-def compatibility_parameters(sessions: SessionOptions) -> Terms:
+def compatibility_parameters(sessions: SessionOptions, cluster_version: int = BASE_CLUSTER_VERSION) -> Terms:
     """Return this process's compatibility parameters as (name, value) pairs."""
     return (
-        ("the replicated machine's version", str(APPLY_VERSION)),
+        (CLUSTER_VERSION_LABEL, str(cluster_version)),
         ("the digest's version", str(DIGEST_VERSION)),
-        ("Python", python_tag()),
+        (PYTHON_LABEL, python_tag()),
         *((f"[sessions] {name}", str(value)) for name, value in attrs.asdict(sessions).items()),
     )
 
@@ -42,10 +48,10 @@ def python_tag() -> str:
     return " ".join((tag, platform.python_version(), platform.machine(), platform.python_compiler()))
 
 
-def difference(own: Terms, theirs: Terms) -> str:
+def difference(own: Terms, theirs: Terms, ignored: Collection[str] = ()) -> str:
     """Describe the first compatibility parameter that differs between two nodes; return an empty string if none."""
     held, other = dict(own), dict(theirs)
     for name in [*held, *other]:
-        if held.get(name) != other.get(name):
+        if held.get(name) != other.get(name) and name not in ignored:
             return f"{name}: {held.get(name, 'unknown')} here, {other.get(name, 'unknown')} there"
     return ""

@@ -12,6 +12,7 @@ which holds the slot's writes in order and its outcomes in these forms:
     [2, session]                  the session does not exist
     [3, session, expected]        the client must resend from this sequence number
     [4]                           the slot had no capacity to open a session
+    [5, tag, value, ...]          the effect of a control entry with this tag
 
 This layout must stay independent of the wire format and of error texts.
 
@@ -72,6 +73,10 @@ class RunningDigest:
             case SubmissionRefused():
                 entry = (4,)
         self._outcomes.append(entry)
+
+    def note(self, tag: int | str | None, *values: int | bytes) -> None:
+        """Add the effect of a control entry to the current slot."""
+        self._outcomes.append((5, tag, *values))
 
     def add_replies(self, message: Replies) -> None:
         """Add replies to the current slot. Error texts are left out, because they may differ between replicas."""

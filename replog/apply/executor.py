@@ -14,6 +14,7 @@ memory, and objects whose finalizers could still write to the state.
 from __future__ import annotations
 
 import gc
+from collections.abc import Callable, Generator
 from contextvars import Context
 from sys import getrefcount
 from typing import Final, NoReturn
@@ -21,7 +22,7 @@ from typing import Final, NoReturn
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
 from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
-from replog.state_machine import Command, StateMachine
+from replog.state_machine import Command, State, StateMachine
 from replog.storage.state.interface import StateStore
 
 from .digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
@@ -133,6 +134,10 @@ class CommandLoop:
         tracebacks: TracebackLog | None = None,
     ) -> None:
         self._machine = machine
+        self._function: Callable[[State, Command], bytes] | None = None
+        """Replaces the state machine's ``apply`` during ``run_without_session``."""
+        self.machine_version = 1
+        """The state machine version in force, which each command receives."""
         self._store = store
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
@@ -172,7 +177,8 @@ class CommandLoop:
 
         Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``needs_cleanup``.
         """
-        apply, state, staged = self._machine.apply, self.state, self.state.staged
+        apply, state, staged = self._function or self._machine.apply, self.state, self.state.staged
+        version = self.machine_version
         store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
         replies, weight = run.replies, run.weight
@@ -182,7 +188,7 @@ class CommandLoop:
         failure: tuple[bytes, type[BaseException], Trace | None] | None = None
         for payload in payloads:
             try:
-                reply = apply(state, Command(payload, slot, offset, number, time_ms))
+                reply = apply(state, Command(payload, slot, offset, number, time_ms, version))
                 if type(reply) is not bytes or (size := len(reply)) > REPLY_BYTES_MAX:
                     _refuse_reply(reply)
             except BaseException as error:
@@ -224,6 +230,33 @@ class CommandLoop:
             offset += self._fail(session, run, offset, *failure)
             self._is_state_leaked = getrefcount(self.state) != held
         return offset - first_offset
+
+    def run_without_session(
+        self, function: Callable[[State, Command], bytes], payload: bytes, run: SlotRun, time_ms: int
+    ) -> Generator[bool, None, tuple[bytes, bool]]:
+        """Run ``function`` like a command of session 0. It takes an offset in the slot, and no client gets its reply.
+
+        This generator yields False when it needs a fresh interpreter context. The writes enter the digest, and the
+        reply does not.
+
+        Returns:
+            The reply or the error text, and whether the function failed.
+        """
+        session, ran = Session(0, b""), 0
+        while not ran:
+            self._function = function
+            ran = self.run(session, [payload], run, time_ms)
+            self._function = None
+            if self.needs_cleanup():
+                yield False
+        if not run.replies:  # a large reply has been finished already
+            message = run.outcomes.pop()[1]
+            assert isinstance(message, Replies), message
+            return message.replies[0], bool(message.failed)
+        result = run.replies[0], bool(run.failed)
+        run.replies, run.failed, run.weight = [], [], 0
+        run.offset += 1
+        return result
 
     def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
         """Capture a failed command's traceback for logging, if this node proposed the slot as leader; else None."""

@@ -14,8 +14,8 @@ from .submissions import (
     NULL_KEY,
     CloseSession,
     Commands,
+    LoggedSubmission,
     MalformedSubmission,
-    Submission,
     decode_submission,
 )
 
@@ -48,7 +48,7 @@ def decode_first_release(data: bytes) -> Commands | CloseSession | None:
     return Commands(old.session, old.first_sequence, old.acknowledged_below, old.payloads, NULL_KEY)
 
 
-def decode_logged_submission(data: bytes) -> Submission:
+def decode_logged_submission(data: bytes) -> LoggedSubmission:
     """Decode a submission of any release, for a reader of the log.
 
     Raises:

@@ -11,7 +11,7 @@ slot numbers, and are distinguished by their first batch (``values.genesis_of``)
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -22,9 +22,9 @@ from replog.paxos.values import decode_membership, encode_value, genesis_of
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 from replog.storage.state.read_only import open_records_read_only
 
-from .compatibility import APPLY_VERSION
 from .sessions import SessionOptions
 from .submissions import SessionSettings
+from .versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Records
 
 META_KEY: Final = b"meta"
 SESSION_PREFIX: Final = b"session/"
@@ -33,21 +33,15 @@ _SAFE_KEY: Final = b"safe"
 _SETTINGS_KEY: Final = b"settings"
 
 
-class Records(Protocol):
-    """A source of metadata records: a ``StateStore``, or a state that is opened read-only."""
-
-    def get_record(self, key: bytes) -> bytes | None: ...
-
-
 class Meta(msgspec.Struct, array_like=True):
-    """The state's position, and the ``APPLY_VERSION`` that wrote it. Older releases stored no version."""
+    """The state's position, and the cluster version that a release must have to open the state."""
 
     applied_through: Slot = BEFORE_LOG
     log_time_ms: int = 0
     digest: bytes = b""
     checkpoint_slot: Slot = BEFORE_LOG
     checkpoint_digest: bytes = b""
-    apply_version: int = APPLY_VERSION
+    apply_version: int = BASE_CLUSTER_VERSION
 
 
 class Restored(msgspec.Struct, array_like=True, frozen=True):
@@ -114,11 +108,12 @@ def read_meta(store: Records) -> Meta:
         StorageError: A newer release wrote the state, so this release could apply the log differently.
     """
     meta = decode_meta(store.get_record(META_KEY))
-    if meta.apply_version > APPLY_VERSION:
+    if meta.apply_version > NEWEST_CLUSTER_VERSION:
         raise StorageError(
-            f"a newer release wrote this state: its apply version is {meta.apply_version}, and this program has "
-            f"version {APPLY_VERSION}, which could apply the log differently. Nothing was changed. Use the release "
-            "that wrote the state. To downgrade, restore a backup from before the upgrade (`replog restore`)."
+            f"a newer release wrote this state: its cluster version is {meta.apply_version}, and this program has "
+            f"versions up to {NEWEST_CLUSTER_VERSION}, so it could apply the log differently. Nothing was changed. Use "
+            "the release that wrote the state. To downgrade, restore a backup from before the upgrade was finalized "
+            "(`replog restore`)."
         )
     return meta
 
@@ -249,7 +244,7 @@ def begin_new_timeline(store: StateStore, cluster: bytes) -> Meta:
     if not before.applied_through:
         raise Refused("there is nothing to restore: the state comes from a cluster that had not applied any slot.")
     position = Slot(before.applied_through + GAP_SLOTS)
-    meta = Meta(position, before.log_time_ms, before.digest, position, before.digest)
+    meta = Meta(position, before.log_time_ms, before.digest, position, before.digest, before.apply_version)
     write_meta(store, meta)
     write_restored(store, Restored(cluster, before.applied_through, before.log_time_ms, position))
     write_safe(store, None)

@@ -17,11 +17,13 @@ from __future__ import annotations
 
 import functools
 import hashlib
-from typing import Annotated, Final
+from typing import Annotated, Final, get_args
 
 import attrs
 import msgspec
 from msgspec import Meta
+
+from replog.state_machine import VERSION_MAX
 
 from .limits import KEY_BYTES, NUMBER_MAX, SUBMISSION_COMMANDS_MAX
 from .sessions import SessionOptions
@@ -103,21 +105,74 @@ class SessionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
         )
 
 
+class ControlEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The base class of the submissions that cluster version 10 adds. Only a leader may propose them.
+
+    Their fields must be flat and bounded (see ``decode_submission``). Release 0.1 skips them as malformed.
+    """
+
+
+Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
+
+
+class FoundCluster(ControlEntry, frozen=True, tag=4):
+    """Sets the cluster version and the state machine version of a new cluster."""
+
+    version: Version
+    machine_version: Version
+
+
+class PrepareCluster(ControlEntry, frozen=True, tag=5):
+    """Makes every node mark its state, so that releases without this cluster version refuse to open it."""
+
+    version: Version
+
+
+class ActivateCluster(ControlEntry, frozen=True, tag=6):
+    """Puts a cluster version in force."""
+
+    version: Version
+
+
+class ActivateMachine(ControlEntry, frozen=True, tag=7):
+    """Puts a state machine version in force, unless the membership has changed since the leader checked its members."""
+
+    version: Version
+    membership_version: Number
+
+
+class MigrateStep(ControlEntry, frozen=True, tag=8):
+    """Runs a step of the migration to state machine version ``version``, if exactly ``step`` steps have succeeded."""
+
+    version: Version
+    step: Number
+
+
+VersionEntry = FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep
+Control = VersionEntry
+"""Every kind of ``ControlEntry``."""
+
 ClientSubmission = Commands | OpenSession | CloseSession
 """The submissions that a client may send. Settings affect all sessions, so a session key cannot authorise them."""
 Submission = ClientSubmission | SessionSettings
+LoggedSubmission = Submission | Control
+"""Everything that a batch can contain."""
 
 
 class MalformedSubmission(Exception):
     """The bytes are not a submission that this release can decode."""
 
 
-_submission_decoder: msgspec.msgpack.Decoder[Submission] = msgspec.msgpack.Decoder(Submission)
-_SUBMISSION_STARTS = frozenset({b"\x96\x00", b"\x92\x01", b"\x93\x02", b"\x95\x03"})
-"""The valid first two bytes of a submission: the msgpack array length and the tag."""
+def first_bytes_of(kind: type[msgspec.Struct]) -> bytes:
+    """Return the first two bytes of every encoded submission of type ``kind``: the msgpack array length and the tag."""
+    return msgspec.msgpack.encode([kind.__struct_config__.tag, *kind.__struct_fields__])[:2]
 
 
-def decode_submission(data: bytes) -> Submission:
+_submission_decoder: msgspec.msgpack.Decoder[LoggedSubmission] = msgspec.msgpack.Decoder(LoggedSubmission)
+_SUBMISSION_STARTS = frozenset(map(first_bytes_of, get_args(LoggedSubmission)))
+
+
+def decode_submission(data: bytes) -> LoggedSubmission:
     """Decode a submission. The result depends only on the bytes.
 
     The decoder skips unknown fields recursively, so deep nesting would fail or not depending on the caller's stack
@@ -140,6 +195,6 @@ def session_of(submission: Submission) -> int:
     return submission.session if isinstance(submission, (Commands, CloseSession)) else 0
 
 
-def first_sequence_of(submission: Submission) -> int:
+def first_sequence_of(submission: LoggedSubmission) -> int:
     """Return the submission's first sequence number, or 0 if it contains no commands."""
     return submission.first_sequence if isinstance(submission, Commands) else 0

@@ -26,7 +26,7 @@ from replog.joining.membership_changes import promoting, removing, seconds_left,
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free
-from replog.storage.datadir.create import CLUSTER_BYTES, path_of
+from replog.storage.datadir.create import CLUSTER_BYTES, FOUNDING_VERSION, path_of
 from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from replog.wire.addresses import PORT_MAX
 
@@ -370,7 +370,9 @@ class LocalCluster:
         for node in self._members:
             directory = self.data_dir(node_name(node))
             if not (directory / IDENTITY_FILE).exists():
-                format_directory(directory, node=node, cluster=cluster, membership=membership)
+                format_directory(
+                    directory, node=node, cluster=cluster, membership=membership, founding_version=FOUNDING_VERSION
+                )
             self._config_path(node_name(node)).write_text(self._config_text(node_name(node)), "utf-8")
 
     def _config_path(self, name: str) -> Path:

@@ -21,6 +21,7 @@ from replog.paxos.ballot import NodeId
 from replog.wire.addresses import split_address
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.principal import identity_mismatch
+from replog.wire.profile import CLIENT_PROFILE
 
 from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES, Address
@@ -137,7 +138,7 @@ async def _handshake(
     try:
         if credentials is not None:
             await secure_dialled(link, credentials)
-        link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name)))
+        link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name, profile=CLIENT_PROFILE)))
         frames = await link.receive()
         welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
         if not welcome.refusal and (why := identity_mismatch(link.principal, NodeId(welcome.node))):

@@ -28,6 +28,7 @@ from replog.process.fork import close_descriptor, own
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
 from replog.wire.link_progress import Flow
 from replog.wire.principal import ANONYMOUS
+from replog.wire.profile import BASE_PROFILE
 
 from .memory_budget import Budget
 from .tls.channel import TlsError, TlsSocket
@@ -110,6 +111,8 @@ class Link:
         """The authenticated identity of the other end."""
         self.lineage = UNKNOWN
         """The cluster lineage that the peer last reported."""
+        self.profile = BASE_PROFILE
+        """The release and the versions that the other end last reported."""
         self.is_closed = False
         self.frames_dropped = 0
         self._bytes_sent = 0

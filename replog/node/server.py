@@ -22,6 +22,7 @@ import trio
 from replog.apply.applier import Applier
 from replog.apply.fixed_stack import share_process
 from replog.apply.tracebacks import TracebackLog
+from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import Unavailable, leaves
 from replog.net.memory_budget import Budget
 from replog.net.rpc import Answer, ask
@@ -152,7 +153,15 @@ class Node:
         config, log_store, state_store = self.config, self.log_store, self.state_store
         share_process()
         tracebacks = TracebackLog(self.log, time.monotonic, lambda: self.replica.established_at)
-        make_applier = partial(Applier, machine, state_store, config.sessions, node_log=self.log, tracebacks=tracebacks)
+        make_applier = partial(
+            Applier,
+            machine,
+            state_store,
+            config.sessions,
+            node_log=self.log,
+            tracebacks=tracebacks,
+            founding_version=self.identity.founding_version or BASE_CLUSTER_VERSION,
+        )
         dependencies = DriverDependencies(
             make_applier=make_applier,
             state_store=state_store,

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import attrs
 
 from replog.apply.sessions import SessionOptions
+from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 from replog.client.options import ClientOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
@@ -37,6 +38,8 @@ NODES_WITH_CHANGES = 7
 """The number of hosts, including spares, in a simulation with membership changes."""
 MEMBERSHIP_CHANGE_RATE = 0.5
 """The share of seeds that change membership. The others keep the checks that need a fixed membership."""
+OLD_CLUSTER_RATE = 0.3
+"""The share of seeds whose cluster starts at the oldest cluster version."""
 
 
 class Drawn(NamedTuple):
@@ -69,9 +72,11 @@ def draw(
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
     faults = _draw_network(scheduler, are_commands_long)
+    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE
+    founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION
     return Drawn(
         membership,
-        {node: _draw_host(scheduler, node, paxos, sessions, later) for node in nodes},
+        {node: _draw_host(scheduler, node, paxos, sessions, later, founding_version) for node in nodes},
         faults,
         _draw_clients(scheduler, paxos, are_commands_long),
     )
@@ -117,7 +122,12 @@ def _draw_sessions(draw: Random) -> SessionOptions:
 
 
 def _draw_host(
-    scheduler: Scheduler, node: NodeId, paxos: PaxosOptions, sessions: SessionOptions, later: SessionOptions
+    scheduler: Scheduler,
+    node: NodeId,
+    paxos: PaxosOptions,
+    sessions: SessionOptions,
+    later: SessionOptions,
+    founding_version: int,
 ) -> HostOptions:
     """Choose options for one node independently, so that no node can rely on another's settings or speed."""
     draw, journal = scheduler.stream(f"options {node}"), scheduler.stream(f"journal {node}")
@@ -126,6 +136,7 @@ def _draw_host(
         paxos=paxos,
         sessions=sessions,
         sessions_later=later,
+        founding_version=founding_version,
         node=NodeOptions(
             flush_interval_s=draw.choice((0.02, 0.2)),
             log_tail_slots=draw.choice((0, 2, 20, 1000)),

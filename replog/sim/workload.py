@@ -20,7 +20,7 @@ import msgspec
 from replog.apply.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
 from replog.errors import ConfigError
-from replog.state_machine import Command, State, StateMachine, StateView
+from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
 
 
 class Workload(Protocol):
@@ -162,6 +162,7 @@ class FlakyMemoryMachine(StateMachine):
         self.misuse = ""
         """A description of the mistake if ``apply`` has returned something other than bytes, otherwise ""."""
         self._machine = machine
+        self._replog_versions = version_range(machine)
         self._random = random
         self._rate = rate
         self._is_again = False
@@ -182,6 +183,9 @@ class FlakyMemoryMachine(StateMachine):
         if type(reply) is not bytes:
             self.misuse = f"returns a {type(reply).__name__}, not bytes"
         return reply
+
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        return self._machine.migrate_step(state, migration)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         try:

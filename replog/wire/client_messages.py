@@ -15,6 +15,7 @@ from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.submissions import (
     ClientSubmission,
+    ControlEntry,
     MalformedSubmission,
     SessionSettings,
     decode_submission,
@@ -364,6 +365,8 @@ def admit(message: Submit, name: str = "") -> ClientSubmission | SubmissionRefus
         return SubmissionRefused(message.session, 0, "malformed", f"this release cannot decode the submission: {error}")
     if isinstance(submission, SessionSettings):
         return SubmissionRefused(message.session, 0, "not_yours", "only the leader may change the session settings")
+    if isinstance(submission, ControlEntry):
+        return SubmissionRefused(message.session, 0, "not_yours", "only the leader may propose a control entry")
     key = submission.key  # the key is public, so the comparison need not be constant-time
     if session_key(message.secret, name) != key and (not name or session_key(message.secret) != key):
         return SubmissionRefused(message.session, 0, "not_yours", "the session has another secret, or another owner")

@@ -31,8 +31,10 @@ from replog.paxos.messages import Message
 from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
+from .profile import BASE_PROFILE, Profile
 
 FRAME_VERSION = 2
+"""Never changes, so that any two releases can exchange a handshake. ``profile`` negotiates what follows it."""
 FRAME_BYTES_MAX = 64 * 2**20
 """Hard upper limit of a payload; a link may set a smaller one."""
 HELLO_BYTES_MAX = 4096
@@ -84,6 +86,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
             rollback (P9).
         sought: The id of the node that the sender expects to reach, or 0 if not specified.
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
+        profile: The sender's release and the versions that it supports.
     """
 
     cluster: bytes
@@ -95,6 +98,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     remembered: Watermark = EMPTY_WATERMARK
     sought: int = 0
     lineage: Lineage = UNKNOWN
+    profile: Profile = BASE_PROFILE
 
 
 class Welcome(msgspec.Struct, array_like=True, frozen=True):
@@ -111,6 +115,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
         remembered: The highest slot and promise seen from the connecting node, to detect a disk rollback (P9).
         is_leading: Whether the node believes that it is the leader. True if not specified.
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.
+        profile: The sender's release and the versions that it supports.
     """
 
     cluster: bytes
@@ -126,6 +131,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
     remembered: Watermark = EMPTY_WATERMARK
     is_leading: bool = True
     lineage: Lineage = UNKNOWN
+    profile: Profile = BASE_PROFILE
 
 
 def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
@@ -139,6 +145,7 @@ def hello_of(welcome: Welcome, sought: int = 0) -> Hello:
         remembered=welcome.remembered,
         sought=sought,
         lineage=welcome.lineage,
+        profile=welcome.profile,
     )
 
 

@@ -53,12 +53,14 @@ def init(
             f"add --member {node_name(number)}=host:port."
         )
     from replog.paxos.membership import Membership
-    from replog.storage.datadir.create import CLUSTER_BYTES, cluster_bytes
+    from replog.storage.datadir.create import CLUSTER_BYTES, FOUNDING_VERSION, cluster_bytes
     from replog.storage.datadir.layout import format_directory
 
     cluster_id = cluster_bytes(cluster) if cluster is not None else secrets.token_bytes(CLUSTER_BYTES)
     membership = Membership(version=1, voters=tuple(members))
-    identity = format_directory(directory, node=number, cluster=cluster_id, membership=membership)
+    identity = format_directory(
+        directory, node=number, cluster=cluster_id, membership=membership, founding_version=FOUNDING_VERSION
+    )
     with done():
         if json:
             print_json(_fields(directory, identity, members))

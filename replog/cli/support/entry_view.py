@@ -6,6 +6,7 @@ The log does not interpret commands. A line previews the first one, as text if i
 from __future__ import annotations
 
 import datetime
+import re
 from typing import TYPE_CHECKING, Any, assert_never
 
 from msgspec.structs import asdict
@@ -127,6 +128,7 @@ def _submission(data: bytes) -> dict[str, Any]:
     from replog.apply.submissions import (
         CloseSession,
         Commands,
+        ControlEntry,
         MalformedSubmission,
         OpenSession,
         SessionSettings,
@@ -150,6 +152,8 @@ def _submission(data: bytes) -> dict[str, Any]:
             return {"kind": "close_session", "session": submission.session}
         case SessionSettings():
             return {"kind": "session_settings", **asdict(submission)}
+        case ControlEntry():
+            return {"kind": re.sub(r"(?<=.)(?=[A-Z])", "_", type(submission).__name__).lower(), **asdict(submission)}
         case _:
             assert_never(submission)
 

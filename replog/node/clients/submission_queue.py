@@ -5,7 +5,7 @@ waits only for the current *round*, the amount that the core is given at one tim
 rounds take, and is smaller while a light client competes with a heavy one.
 
 Without a backlog this costs one comparison per submission. The queue never rejects a submission, and never holds one
-back from an idle core.
+back from an idle core once the cluster is founded.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final
 from replog.apply.submissions import Submission
 from replog.node.interface.authorization import Caller
 from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
 from replog.wire.client_messages import Submit
 
 from .fair_queue import FairQueue
@@ -40,15 +41,23 @@ SubmitToCore = Callable[[Caller, Submit, Submission], None]
 
 
 class SubmissionQueue:
-    """Holds submissions back while the Paxos core is busy, and releases them fairly between tenants."""
+    """Holds submissions back while the Paxos core is busy, and releases them fairly between tenants.
 
-    def __init__(self, replica: Replica, quota: MemoryQuota, submit: SubmitToCore) -> None:
+    Args:
+        is_founding: Returns whether the log of a new cluster has yet to set its versions. The first round waits for
+            that, so that no command runs under another version.
+    """
+
+    def __init__(
+        self, replica: Replica, quota: MemoryQuota, submit: SubmitToCore, is_founding: Callable[[], bool] = bool
+    ) -> None:
+        self._is_founding = is_founding
         self._replica = replica
         self._quota = quota
         self._submit = submit
         self._queue: FairQueue[tuple[Caller, Submit, Submission, int]] = FairQueue()
         self._round_cost = _ROUND_COST_FIRST
-        self._left = self._round_cost
+        self._left = 0 if is_founding() else self._round_cost
         """The cost that the current round may still spend."""
         self._held_since_s: float | None = None
         """The time since which submissions have been waiting for the core to become free."""
@@ -72,6 +81,8 @@ class SubmissionQueue:
 
     def _is_core_free(self) -> bool:
         replica = self._replica
+        if self._is_founding():
+            return replica.role is Role.FOLLOWING
         if not replica.is_leading:
             return True
         applied_through = replica.local_state.applied_through
@@ -96,6 +107,8 @@ class SubmissionQueue:
             if not caller.link.is_closed:  # a disconnected client would never get the reply
                 self._left -= cost
                 self._submit(caller, message, submission)
+        if self._is_founding():
+            self._left = 0
 
     def _begin_round(self, now_s: float) -> None:
         if self._held_since_s is not None:

@@ -55,6 +55,7 @@ from replog.wire.client_messages import (
 )
 
 from .peer_handler import PeerHandler
+from .upgrades import Upgrades
 
 HAND_OVER_INTERVAL_S = 1.0
 """The minimum time between requested leadership transfers. Each transfer briefly stalls all clients."""
@@ -82,6 +83,7 @@ class ClientDispatcher:
         status: Callable[[str], bytes],
         log: EventLog,
         quota: MemoryQuota,
+        upgrades: Upgrades,
     ) -> None:
         self._replica = replica
         self._peer_handler = peer_handler
@@ -95,7 +97,7 @@ class ClientDispatcher:
         self._quota = quota
         self._audit = Audit(log)
         self._rates = Rates(options.tenant_commands_per_s_max, options.tenant_bytes_per_s_max)
-        self._submission_queue = SubmissionQueue(replica, quota, self._submit_to_core)
+        self._submission_queue = SubmissionQueue(replica, quota, self._submit_to_core, upgrades.is_founding)
         self._handed_over_s = -math.inf
         self._inbox = ClientInbox(quota)
         self._callers: dict[int, Caller] = {}
@@ -154,7 +156,7 @@ class ClientDispatcher:
     def _on_opened(self, event: ClientOpened) -> None:
         link = self._client_port.find(event.client)
         if link is not None:
-            self._callers[event.client] = Caller(link, event.name, event.roles)
+            self._callers[event.client] = Caller(link, event.name, event.roles, event.wire_version)
             self._clients.open(link)
 
     def _on_closed(self, client: int) -> None:

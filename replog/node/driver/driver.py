@@ -46,6 +46,7 @@ from replog.node.interface.events import (
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    PeerProfileChanged,
     RefusedByPeer,
     Remembered,
     SlotAwaited,
@@ -72,6 +73,7 @@ from .identity_check import IdentityCheck
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
+from .upgrades import Upgrades
 
 _WARNINGS = frozenset(
     {
@@ -188,8 +190,18 @@ class Driver:
         self.identity_check = IdentityCheck(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
+        self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon)
         self.dispatcher = ClientDispatcher(
-            replica, self.peer_handler, self.clients, ports.clients, self.jobs, options, status, log, quota
+            replica,
+            self.peer_handler,
+            self.clients,
+            ports.clients,
+            self.jobs,
+            options,
+            status,
+            log,
+            quota,
+            self.upgrades,
         )
         self.times: SlotTimes = SlotTimes(replica, self.position, self.clients, self.dispatcher.is_awaited, stopwatch)
         self._log_port = ports.log
@@ -250,6 +262,8 @@ class Driver:
             self._step()
             if self._written:
                 self._after_synchronous_write()
+            if self.upgrades.on_turn(now_s):
+                self.is_due = True
             if self._inbox or self._written or self.dispatcher.is_awaited():
                 self.is_due = True
             if self.clients.subscriptions.are_any:
@@ -330,6 +344,16 @@ class Driver:
     def _is_over(self) -> bool:
         """Return whether the current event-loop iteration has spent its time budget."""
         return self._clock() >= self.turn_ends_s
+
+    # --- peers ---
+
+    def _on_peer_opened(self, event: PeerOpened) -> None:
+        self.peer_handler.on_opened(event, self.now_s)
+        self.upgrades.on_peer_profile(event.peer, event.profile)
+
+    def _on_peer_closed(self, event: PeerClosed) -> None:
+        self.peer_handler.on_closed(event)
+        self.upgrades.on_peer_closed(event.peer)
 
     # --- the log ---
 
@@ -456,12 +480,13 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
     return {
         PeerMessages: driver.peer_handler.on_messages,
         PeerArriving: lambda event: replica.failure_detector.on_arriving(event.peer),
-        PeerOpened: lambda event: driver.peer_handler.on_opened(event, driver.now_s),
+        PeerOpened: driver._on_peer_opened,
+        PeerProfileChanged: lambda event: driver.upgrades.on_peer_profile(event.peer, event.profile),
         Remembered: lambda event: driver.peer_handler.on_remembered(event, driver.now_s),
         RefusedByPeer: lambda event: driver.identity_check.on_refused(event, driver.now_s),
         IdentityAnswered: lambda event: driver.identity_check.on_answered(event, driver.now_s),
         IdentityUnanswered: lambda event: driver.identity_check.on_unanswered(event, driver.now_s),
-        PeerClosed: driver.peer_handler.on_closed,
+        PeerClosed: driver._on_peer_closed,
         ClientsLookedAt: lambda _event: driver.dispatcher.close_idle_clients(driver.now_s),
         LinkDrained: lambda _event: None,  # the turn itself sends the pending replies
         Compacted: lambda event: replica.on_compacted(event.through),

@@ -27,6 +27,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.principal import Principal
+from replog.wire.profile import BASE_WIRE_VERSION
 
 from .client_link import ClientLink
 
@@ -116,6 +117,8 @@ class Caller:
     link: ClientLink
     name: str
     roles: frozenset[Role]
+    wire_version: int = BASE_WIRE_VERSION
+    """The newest wire version that both ends have. The client cannot decode the message kinds of later ones."""
     may_all: bool = attrs.field(init=False)
     """Whether the client has all grantable roles, so that its messages need no authorization check."""
 

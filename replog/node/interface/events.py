@@ -16,6 +16,7 @@ from replog.paxos.membership import Member
 from replog.paxos.messages import AcceptedSlot, Message
 from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import ClientMessage
+from replog.wire.profile import BASE_PROFILE, BASE_WIRE_VERSION, Profile
 
 from .authorization import ALL_ROLES, Role
 from .jobs import Job
@@ -27,11 +28,20 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
     Attributes:
         remembered: The highest slot and ballot that the peer has seen from this node, to detect a disk rollback (P9).
         is_proved: Whether a certificate authenticates the peer.
+        profile: The peer's release and the versions that it supports.
     """
 
     peer: NodeId
     remembered: Watermark = EMPTY_WATERMARK
     is_proved: bool = False
+    profile: Profile = BASE_PROFILE
+
+
+class PeerProfileChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """A connected peer has repeated its handshake with another profile."""
+
+    peer: NodeId
+    profile: Profile
 
 
 class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
@@ -116,11 +126,13 @@ class ClientOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=T
         client: The connection's number, which is never reused.
         name: The identity in the client's certificate, such as ``client/shop-1``; empty if it is unauthenticated.
         roles: The client's permissions.
+        wire_version: The newest wire version that both ends have.
     """
 
     client: int
     name: str = ""
     roles: frozenset[Role] = ALL_ROLES
+    wire_version: int = BASE_WIRE_VERSION
 
 
 class ClientClosed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
@@ -214,6 +226,7 @@ class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=T
 
 Event = (
     PeerOpened
+    | PeerProfileChanged
     | Remembered
     | RefusedByPeer
     | IdentityAnswered

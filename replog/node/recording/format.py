@@ -21,6 +21,7 @@ import msgspec
 
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Restored
+from replog.apply.versions import LocalVersions, Versions
 from replog.errors import ConfigError
 from replog.node.interface.events import (
     ChangeMembers,
@@ -39,6 +40,7 @@ from replog.node.interface.events import (
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    PeerProfileChanged,
     RefusedByPeer,
     Remembered,
     SlotAwaited,
@@ -51,7 +53,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.recovered_state import Recovered
 
-RECORD_VERSION = 2
+RECORD_VERSION = 3
 RECORD_BEGINNING = b"replog record "
 MAGIC = b"%s%d\n" % (RECORD_BEGINNING, RECORD_VERSION)
 RECORD_FRAME_BYTES_MAX = 512 * 2**20
@@ -67,6 +69,7 @@ class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 RecordedEvent = (
     PeerOpened
+    | PeerProfileChanged
     | Remembered
     | RefusedByPeer
     | IdentityAnswered
@@ -165,6 +168,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         outcomes: The outcomes for clients connected to this node; None if the slot is not finished.
         genesis: The id of the log's first batch if this slot changed it, and otherwise empty.
+        versions, local_versions: The applier's new values if this slot changed them, and otherwise None.
     """
 
     outcomes: list[Outcome] | None
@@ -172,6 +176,8 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
     checkpoint_slot: Slot
     checkpoint_digest: bytes
     genesis: bytes = b""
+    versions: Versions | None = None
+    local_versions: LocalVersions | None = None
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
@@ -185,6 +191,8 @@ class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
     is_bare: bool = False
     genesis: bytes = b""
     restored: Restored | None = None
+    versions: Versions = Versions()
+    local_versions: LocalVersions = LocalVersions()
 
 
 class LinkFacts(msgspec.Struct, array_like=True, frozen=True):

@@ -16,6 +16,7 @@ import msgspec
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Safe
+from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
 from replog.node.clients.queries import checked
 from replog.node.driver.apply_queue import COUNTED
@@ -294,6 +295,8 @@ class _Applier:
                 one.is_bare,
                 one.genesis,
                 one.restored,
+                tape.contents.versions(one.versions),
+                one.local_versions,
             )
 
         begun = tape.call("opens the state", AppliedSoFar, begin)
@@ -305,6 +308,7 @@ class _Applier:
         self.is_bare = begun.is_bare
         self.genesis = begun.genesis
         self.restored = begun.restored
+        self.versions, self.local_versions = begun.versions, begun.local_versions
         self.is_inside_slot = False
         self._unflushed = WatchedValue("unflushed keys")
         self._durable = WatchedValue("the state is durable through")
@@ -331,7 +335,16 @@ class _Applier:
             outcomes = inner.run(is_over)
             checkpoint_slot, checkpoint_digest = inner.checkpoint()
             genesis = b"" if inner.genesis == self.genesis else inner.genesis
-            return Applied(outcomes, inner.log_time_ms, checkpoint_slot, checkpoint_digest, genesis)
+            versions, local = contents.versions(inner.versions), inner.local_versions
+            return Applied(
+                outcomes,
+                inner.log_time_ms,
+                checkpoint_slot,
+                checkpoint_digest,
+                genesis,
+                None if versions == self.versions else versions,
+                None if local == self.local_versions else local,
+            )
 
         def hide(applied: Applied) -> Applied:
             if applied.outcomes is None:
@@ -340,6 +353,8 @@ class _Applier:
             return msgspec.structs.replace(applied, outcomes=text)
 
         applied = tape.call(f"applies slot {slot}", Applied, act, hide)
+        self.versions = applied.versions or self.versions
+        self.local_versions = applied.local_versions or self.local_versions
         if applied.outcomes is not None:
             self.is_inside_slot = False
             self.applied_through = slot
@@ -393,7 +408,11 @@ class _Applier:
         self._tape.call(f"notes {safe}", None, lambda: self._inner.note_safe(safe))
 
     def end_flush(self) -> None:
-        self._tape.call("lets go of what was flushed", None, lambda: self._inner.end_flush())
+        def act() -> LocalVersions:
+            self._inner.end_flush()
+            return cast(LocalVersions, self._inner.local_versions)
+
+        self.local_versions = self._tape.call("lets go of what was flushed", LocalVersions, act)
 
 
 @attrs.frozen

@@ -21,7 +21,15 @@ from msgspec.structs import replace
 
 from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import Commands, MalformedSubmission, SessionSettings, decode_submission, session_key
+from replog.apply.submissions import (
+    Commands,
+    ControlEntry,
+    MalformedSubmission,
+    SessionSettings,
+    decode_submission,
+    session_key,
+)
+from replog.apply.versions import Versions
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
 from replog.paxos.values import Batch, MalformedValue, decode_value, encode_value
@@ -67,7 +75,7 @@ class Contents:
             submission = decode_submission(data)
         except MalformedSubmission:
             return bytes(len(data))
-        if isinstance(submission, SessionSettings):
+        if isinstance(submission, SessionSettings | ControlEntry):
             return data  # contains no application data
         hidden = replace(submission, key=self.key(submission.key))
         if isinstance(hidden, Commands):
@@ -93,6 +101,13 @@ class Contents:
         return encode_value(replace(value, submissions=[self.submission(one) for one in value.submissions]))
 
     # --- structures that contain application data ---
+
+    def versions(self, versions: Versions) -> Versions:
+        """Redact the cursor and the error text of a migration."""
+        progress = versions.migration
+        if self.is_kept or progress is None:
+            return versions
+        return replace(versions, migration=replace(progress, cursor=b"", error=progress.error and "a step failed"))
 
     def slot(self, record: AcceptedSlot) -> AcceptedSlot:
         """Redact an accepted slot."""
@@ -146,7 +161,7 @@ class Contents:
         substitute key is not bound to a client name, so the secret alone authorizes it.
         """
         try:
-            key = decode_submission(message.submission).key
+            key = getattr(decode_submission(message.submission), "key", b"")
         except MalformedSubmission:
             return replace(message, submission=bytes(len(message.submission)), secret=b"")
         is_right = key in (session_key(message.secret, name), session_key(message.secret))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from replog.apply.compatibility import compatibility_parameters, difference
+from replog.apply.compatibility import CLUSTER_VERSION_LABEL, PYTHON_LABEL, Terms, compatibility_parameters, difference
 from replog.apply.submissions import ENVELOPE_BYTES
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
@@ -18,6 +18,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.storage.log.interface import Identity
 from replog.wire.codec import Hello, Welcome
 from replog.wire.principal import Principal
+from replog.wire.profile import BASE_PROFILE, Profile, allows_mixed_python, peer_refusal, wire_refusal, wire_version
 
 
 class PeerMemory(Protocol):
@@ -43,7 +44,6 @@ class Handshake:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._terms = compatibility_parameters(config.sessions)
         self.memory = memory
         self._driver = driver
         self._links = links
@@ -52,6 +52,10 @@ class Handshake:
     def refusal_of(self, hello: Hello) -> str:
         """Return the reason to refuse the sender of ``hello``, or an empty string to accept it."""
         own = self._identity
+        if not hello.node and (
+            refusal := wire_refusal(node_name(own.node), self._profile, "this client", hello.profile)
+        ):
+            return refusal
         if not hello.node and not hello.cluster:
             return ""
         restored = self._driver.applier.restored
@@ -71,16 +75,44 @@ class Handshake:
         if not hello.node:
             return ""
         peer = NodeId(hello.node)
-        refusal = self._address_book.refusal_of(peer, hello.incarnation, hello.version)
-        if refusal:
-            return refusal
-        differs = difference(self._terms, hello.terms)
-        if differs:
-            return (
-                f"{node_name(peer)} and {node_name(own.node)} would compute different states: {differs}; run "
-                "the same release, the same Python and the same [sessions] on all members"
-            )
-        return self.lineage_refusal(peer, hello.lineage) or self.memory.refusal_of(peer, hello.incarnation)
+        return (
+            self._address_book.refusal_of(peer, hello.incarnation, hello.version)
+            or self.release_refusal(peer, hello.profile)
+            or self._terms_refusal(peer, hello)
+            or self.lineage_refusal(peer, hello.lineage)
+            or self.memory.refusal_of(peer, hello.incarnation)
+        )
+
+    @property
+    def _profile(self) -> Profile:
+        return self._driver.upgrades.profile
+
+    @property
+    def _terms(self) -> Terms:
+        return compatibility_parameters(self._config.sessions, self._profile.required_version)
+
+    def release_refusal(self, peer: NodeId, theirs: Profile) -> str:
+        """Return why this node's release cannot work with that of ``peer``, or an empty string."""
+        return peer_refusal(node_name(self._identity.node), self._profile, node_name(peer), theirs)
+
+    def _terms_refusal(self, peer: NodeId, hello: Hello) -> str:
+        """Return which compatibility parameter that is not negotiated differs on ``peer``, or an empty string."""
+        own, theirs = self._profile, hello.profile
+        negotiated = [] if theirs == BASE_PROFILE else [CLUSTER_VERSION_LABEL]
+        if allows_mixed_python(own, theirs):
+            negotiated.append(PYTHON_LABEL)
+        differs = difference(self._terms, hello.terms, negotiated)
+        if not differs:
+            return ""
+        advice = (
+            "run the same Python on all members until `replog upgrade finalize` has allowed mixed versions"
+            if differs.startswith(PYTHON_LABEL)
+            else "use the same [sessions] settings on all members"
+        )
+        return (
+            f"{node_name(peer)} and {node_name(self._identity.node)} would compute different states: {differs} (replog "
+            f"{own.release} here, {theirs.release} there); {advice}"
+        )
 
     def lineage_refusal(self, peer: NodeId, theirs: Lineage) -> str:
         """Return why ``peer`` belongs to another cluster with the same name, or an empty string.
@@ -97,9 +129,14 @@ class Handshake:
     def _lineage(self) -> Lineage:
         return Lineage.of(self._driver.applier.genesis, self._driver.replica.membership)
 
-    def opened(self, client: int, principal: Principal) -> ClientOpened:
+    def opened(self, client: int, principal: Principal, profile: Profile) -> ClientOpened:
         """Return the driver event for an accepted client, with its authenticated name and its roles."""
-        return ClientOpened(client, _authenticated_name(principal), roles_of(principal, self._config.access))
+        return ClientOpened(
+            client,
+            _authenticated_name(principal),
+            roles_of(principal, self._config.access),
+            wire_version(self._profile, profile),
+        )
 
     def welcome(self, refusal: str, principal: Principal, node: int) -> Welcome:
         """Return the reply to a ``Hello`` from peer ``node``, or from a client if ``node`` is 0.
@@ -122,6 +159,7 @@ class Handshake:
             self._driver.replica.peers.remembered(NodeId(node), self.memory.incarnation_of(NodeId(node))),
             self._driver.replica.is_leading,
             self._lineage,
+            self._profile,
         )
 
 

@@ -22,6 +22,7 @@ from replog.node.interface.events import (
     PeerClosed,
     PeerMessages,
     PeerOpened,
+    PeerProfileChanged,
     RefusedByPeer,
 )
 from replog.node.interface.validation import BallotBound, check_client_messages
@@ -34,6 +35,7 @@ from replog.storage.log.interface import Identity
 from replog.wire.client_messages import ClientMessage, Pong
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
+from replog.wire.profile import BASE_PROFILE, Profile
 
 from .handshake import Handshake
 
@@ -68,6 +70,7 @@ class LinkHandler:
         self._transport: Transport
         self._ballot_bound: BallotBound
         self._genesis = b""
+        self._profile = BASE_PROFILE
         self._clients: dict[int, Link] = {}
         self._client_count = 0
         self._paused: dict[int, trio.Event] = {}
@@ -78,6 +81,7 @@ class LinkHandler:
         self._driver = driver
         self._transport = transport
         self._note_genesis()
+        self._profile = driver.upgrades.profile
         self._ballot_bound = BallotBound(driver.replica)
 
     # --- ``ports.ClientPort`` ---
@@ -93,9 +97,12 @@ class LinkHandler:
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
         return self.handshake.welcome(refusal, principal, node)
 
-    def on_peer_opened(self, peer: NodeId, remembered: Watermark, *, is_proved: bool) -> None:
+    def on_peer_opened(self, peer: NodeId, remembered: Watermark, profile: Profile, *, is_proved: bool) -> None:
         self._log.info("peer_connected", peer=node_name(peer))
-        self._put(PeerOpened(peer, remembered, is_proved))
+        self._put(PeerOpened(peer, remembered, is_proved, profile))
+
+    def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
+        self._put(PeerProfileChanged(peer, profile))
 
     def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
         if welcome.cluster != self._identity.cluster:
@@ -126,7 +133,7 @@ class LinkHandler:
         link.number = self._client_count
         self._clients[link.number] = link
         link.on_drained = lambda: self._put(LinkDrained(link.number))
-        self._put(self.handshake.opened(link.number, link.principal))
+        self._put(self.handshake.opened(link.number, link.principal, link.profile))
 
     def on_client_closed(self, link: Link) -> None:
         del self._clients[link.number]
@@ -147,13 +154,18 @@ class LinkHandler:
         self.handshake.memory.note_genesis(self._genesis)
 
     def _repeat_handshakes(self) -> None:
-        """Repeat the peer handshakes once this node has learned the id of its log's first batch (``genesis``).
+        """Repeat the peer handshakes because this node's profile or the id of its log's first batch has changed.
 
-        A peer with a different id belongs to another cluster with the same name, and is disconnected.
+        A peer with a different id belongs to another cluster with the same name, and is disconnected. So is a peer
+        whose release lacks the cluster version that this node now requires.
         """
-        self._note_genesis()
+        if self._driver.applier.genesis != self._genesis:
+            self._note_genesis()
+        self._profile = self._driver.upgrades.profile
         for peer, link in tuple(self._transport.peer_links.items()):
-            refusal = self.handshake.lineage_refusal(peer, link.lineage)
+            refusal = self.handshake.release_refusal(peer, link.profile) or self.handshake.lineage_refusal(
+                peer, link.lineage
+            )
             link.write(encode_frame(Kind.WELCOME, self.welcome(refusal, node=peer)))
             if refusal:
                 self._transport.reset(peer)
@@ -163,9 +175,9 @@ class LinkHandler:
     def on_turn_taken(self) -> None:
         """Resume reading from paused clients that have capacity again, after a driver iteration.
 
-        Also repeat the peer handshakes if the id of the log's first batch, which they carry, has changed.
+        Also repeat the peer handshakes if what they carry has changed.
         """
-        if self._driver.applier.genesis != self._genesis:
+        if self._driver.applier.genesis != self._genesis or self._driver.upgrades.profile is not self._profile:
             self._repeat_handshakes()
         if not self._paused:
             return

@@ -188,6 +188,11 @@ class StateJobs:
             self._flush_at_s = 0.0
         return True
 
+    def flush_soon(self) -> None:
+        """Make a flush due now, unless the disk is full."""
+        if not self.is_full:
+            self._flush_at_s = 0.0
+
     def stop(self) -> None:
         """Prepare for shutdown: flush from now on without waiting for the flush interval."""
         self._flush_at_s = self._flush_after_s = 0.0

@@ -6,8 +6,10 @@ from pathlib import Path
 from typing import Final
 
 import crc32c
+import msgspec
 
 from replog.apply.metadata import META_KEY, Meta, encode_meta, read_membership
+from replog.apply.versions import VERSIONS_KEY, Versions, read_versions
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, NodeId
 from replog.paxos.membership import newest
@@ -46,7 +48,10 @@ def floor_chunk(replica: Replica, store: StateStore, witness: NodeId, log_time_m
     floor = replica.floor_for(witness, store.installed_through)
     if floor == BEFORE_LOG:
         return None
-    records = {META_KEY: encode_meta(Meta(floor, log_time_ms)), BARE_KEY: b"1"}
+    versions = read_versions(store)
+    records = {META_KEY: encode_meta(Meta(floor, log_time_ms, apply_version=versions.cluster)), BARE_KEY: b"1"}
+    if versions != Versions():
+        records[VERSIONS_KEY] = msgspec.msgpack.encode(Versions(versions.cluster))
     if genesis := store.get_record(GENESIS_KEY):
         records[GENESIS_KEY] = genesis
     if replica.membership.era:

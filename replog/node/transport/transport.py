@@ -40,6 +40,7 @@ from replog.wire.codec import (
     hello_of,
 )
 from replog.wire.principal import ANONYMOUS, Principal
+from replog.wire.profile import Profile
 
 from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
@@ -127,7 +128,9 @@ class Handler(Protocol):
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
         """Return the reply to a ``Hello`` from peer ``node``, or from a client if ``node`` is 0."""
 
-    def on_peer_opened(self, peer: NodeId, remembered: Watermark, *, is_proved: bool) -> None: ...
+    def on_peer_opened(self, peer: NodeId, remembered: Watermark, profile: Profile, *, is_proved: bool) -> None: ...
+
+    def on_peer_profile(self, peer: NodeId, profile: Profile) -> None: ...
 
     def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
         """Handle a peer's refusal of this node's handshake."""
@@ -341,6 +344,7 @@ class Transport:
                 link.expect(_PEER_OR_WELCOME, self._options.peer_payload_bytes_max)
                 await self._serve_peer(NodeId(hello.node), link, frames[1:], hello)
             else:
+                link.profile = hello.profile
                 link.expect(_CLIENT, self._options.client_payload_bytes_max)
                 patience_s = self._options.greeting_timeout_s if self.limiter.is_visiting(link) else math.inf
                 with trio.move_on_after(patience_s):
@@ -380,8 +384,8 @@ class Transport:
         self._peers[peer] = link
         self._link_log.problems[peer] = "the link was lost"
         link.give_up_after(self._options.unacknowledged_timeout_s)
-        link.lineage = greeting.lineage
-        self._handler.on_peer_opened(peer, greeting.remembered, is_proved=link.principal is not ANONYMOUS)
+        link.lineage, link.profile = greeting.lineage, greeting.profile
+        self._handler.on_peer_opened(peer, greeting.remembered, link.profile, is_proved=link.principal is not ANONYMOUS)
 
         def take(frames: Frames) -> None:
             messages: list[Message] = []
@@ -394,6 +398,9 @@ class Transport:
                     self._link_log.of_peer("refused", peer, refusal, is_warning=True)
                     raise LinkClosed("the peer connection was closed because one end refused the other's handshake")
                 link.lineage = welcome.lineage
+                if welcome.profile != link.profile:
+                    link.profile = welcome.profile
+                    self._handler.on_peer_profile(peer, welcome.profile)
             if messages:
                 self._handler.on_peer_messages(peer, messages)
 

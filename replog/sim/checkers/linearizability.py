@@ -30,7 +30,7 @@ from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
-from replog.state_machine import Command, State, StateMachine, StateView
+from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .protocol import ProtocolChecker, Violation, ViolationFound
@@ -199,6 +199,7 @@ class _Counting(StateMachine):
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
+        self._replog_versions = version_range(machine)
         self.ran: dict[Place, Ran] = {}
         self.seen: dict[bytes, Place] = {}
         self.doubled: list[bytes] = []
@@ -212,6 +213,9 @@ class _Counting(StateMachine):
         if len(reply) <= REPLY_BYTES_MAX:
             self.ran[place] = Ran(command, reply, False)
         return reply
+
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        return self._machine.migrate_step(state, migration)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         return self._machine.query(view, request)

@@ -170,7 +170,7 @@ class SessionModel:
                         break
                     if (asked.key, SequenceGap(asked.session, sequence, asked.acknowledged_below)) in actual:
                         break  # it did not fit here, and a later submission in this slot ran it
-                    command = Command(payload, slot, self._offset, asked.session, self._time_ms)
+                    command = Command(payload, slot, self._offset, asked.session, self._time_ms, given.command.version)
                     ran.append(given._replace(command=command))
                     self._offset += 1
                 answer = asked.key, asked.session, sequence, ran[sequence - 1]

@@ -370,6 +370,7 @@ class Host:
         now_s = self.scheduler.now_s
         self._watch.on_turn(driver, now_s * self.clock_rate)
         self._busy_until_s = now_s + self.spent_s
+        self.peer_links.announce_profile()
         if driver.identity_check.inquiries:
             self.peer_links.ask_identity()
         if driver.is_due:
@@ -401,7 +402,7 @@ class Host:
 
     def on_link_opened(self, peer: NodeId) -> None:
         self.peer_links.on_opened(peer)
-        self.put(PeerOpened(peer, self.peer_links.remembered_by(peer)))
+        self.put(PeerOpened(peer, self.peer_links.remembered_by(peer), profile=self.peer_links.profile_of(peer)))
         self.peer_links.request_watermark(peer)
 
     def on_link_closed(self, peer: NodeId) -> None:

@@ -89,6 +89,7 @@ class WatchedApplier(Applier):
             self._flaky_machine,
             host.store,
             (options.sessions_later if host.run_number > 1 else None) or options.sessions,
+            founding_version=options.founding_version,
         )
         self._pace.step_max = 1  # simulated slots contain few commands
 

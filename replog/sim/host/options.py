@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from replog.apply.sessions import SessionOptions
+from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.node.settings import NodeOptions
 from replog.paxos.options import PaxosOptions
 from replog.sim.disk import JOURNAL_BYTES_SMALL
@@ -48,6 +49,8 @@ class HostOptions:
     node: NodeOptions
     sessions_later: SessionOptions | None = None
     """The session options used after the first restart, to simulate an operator changing the configuration."""
+    founding_version: int = BASE_CLUSTER_VERSION
+    """The cluster version at which the node founds the cluster."""
     flush_s: float = 0.001
     """The duration of a state store flush."""
     install_s: float = 0.0

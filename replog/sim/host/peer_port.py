@@ -21,6 +21,7 @@ from replog.node.interface.events import (
     IdentityUnanswered,
     PeerArriving,
     PeerMessages,
+    PeerProfileChanged,
     RefusedByPeer,
     Remembered,
 )
@@ -30,6 +31,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
 from replog.paxos.watermark import Watermark
 from replog.sim.network import ARRIVING_S, Network
+from replog.wire.profile import Profile
 
 from .context import HostContext
 
@@ -77,6 +79,7 @@ class SimPeers:
         self._received: defaultdict[NodeId, int] = defaultdict(int)
         self._ballot_bound: BallotBound | None = None
         self._identity_requests: set[NodeId] = set()
+        self._announced: Profile | None = None
 
     # --- PeerPort ---
 
@@ -219,6 +222,28 @@ class SimPeers:
             far.on_link_closed(host.node)  # a newer link replaces an older one
         for one, other in ((host, far), (far, host)):
             one.on_link_opened(other.node)
+
+    def profile_of(self, peer: NodeId) -> Profile:
+        """Return the profile that ``peer`` sends in its handshake."""
+        return self._host.peers[peer].driver.upgrades.profile
+
+    def announce_profile(self) -> None:
+        """Send this node's profile to its peers if it has changed, as a repeated handshake does."""
+        host, profile = self._host, self._host.driver.upgrades.profile
+        if profile is not self._announced:
+            self._announced = profile
+            for far in host.peers.values():
+                far.later(host.network.faults.delay_s, self._deliver_profile, far, host.run_number)
+
+    def _deliver_profile(self, far: PeerHost, run_number: int) -> None:
+        """Deliver this node's profile to ``far``. Like TCP, retry until the connection works or is closed."""
+        host = self._host
+        if not host.is_up or host.run_number != run_number or far.peer_links.has_closed(host.node):
+            return
+        if host.network.is_cut(host.node, far.node):
+            far.later(REDIAL_S, self._deliver_profile, far, run_number)
+        elif host.node in far.peer_links._handshaken:
+            far.put(PeerProfileChanged(host.node, host.driver.upgrades.profile))
 
     def remembered_by(self, peer: NodeId) -> Watermark:
         """Return the highest slot and promise that ``peer`` has seen from this node, to detect a disk rollback."""

@@ -23,6 +23,8 @@ from .genesis import GENESIS_FILE
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE
 
 CLUSTER_BYTES: Final = 16
+FOUNDING_VERSION: Final = 10
+"""The cluster version that a new cluster starts at. It equals ``apply.versions.NEWEST_CLUSTER_VERSION``."""
 
 
 def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[NodeId | str], cluster: str) -> None:
@@ -54,7 +56,13 @@ def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[
         names = ", ".join(map(node_name, voters)) or "(there are none)"
         raise ConfigError(f"node {node_name(own)} is not among the members {names}.")
     membership = Membership(version=1, voters=tuple(voters))
-    layout.format_directory(path_of(path, "path"), node=own, cluster=cluster_bytes(cluster), membership=membership)
+    layout.format_directory(
+        path_of(path, "path"),
+        node=own,
+        cluster=cluster_bytes(cluster),
+        membership=membership,
+        founding_version=FOUNDING_VERSION,
+    )
 
 
 def path_of(value: str | Path, argument: str) -> Path:

@@ -83,13 +83,16 @@ _RESTORE_NEEDS_EMPTY = "A restore needs an empty directory; specify an empty or 
 _REPLACE = 'keep the directory for inspection and see "replace a dead node" in docs/OPERATING.md'
 
 
-def format_directory(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
+def format_directory(
+    path: Path, *, node: NodeId, cluster: bytes, membership: Membership, founding_version: int = 0
+) -> Identity:
     """Format ``path`` for ``node`` of ``cluster``, and return its identity, with a new random directory id.
 
     Args:
         path: The directory, which must be empty or absent.
         cluster: The 16-byte cluster id, equal on all members.
         membership: The cluster's initial members.
+        founding_version: For a new cluster, the cluster version that it starts at.
 
     Raises:
         Refused: The directory is not empty, or the disk is full. No partial files are left.
@@ -98,7 +101,9 @@ def format_directory(path: Path, *, node: NodeId, cluster: bytes, membership: Me
     with formatting(path):
         make_empty_folder(path)
         try:
-            return create_log_and_identity(path, node=node, cluster=cluster, membership=membership)
+            return create_log_and_identity(
+                path, node=node, cluster=cluster, membership=membership, founding_version=founding_version
+            )
         except (OSError, ReplogError):  # clean up, so that the command can be retried
             shutil.rmtree(path / LOG_FOLDER, ignore_errors=True)
             for file in (*path.glob(f"{ORIGIN_FILE}*"), *path.glob(f"{IDENTITY_FILE}*")):
@@ -121,12 +126,14 @@ def make_empty_folder(path: Path, *, is_restoring: bool = False) -> None:
     path.chmod(0o700)
 
 
-def create_log_and_identity(path: Path, *, node: NodeId, cluster: bytes, membership: Membership) -> Identity:
+def create_log_and_identity(
+    path: Path, *, node: NodeId, cluster: bytes, membership: Membership, founding_version: int = 0
+) -> Identity:
     """Create an empty log in ``path``, then the ``identity`` file, after which a node can start from the directory.
 
     Raises ``StorageError`` or ``OSError``.
     """
-    identity = Identity(cluster, node, secrets.token_bytes(16), membership)
+    identity = Identity(cluster, node, secrets.token_bytes(16), membership, founding_version)
     (path / LOG_FOLDER).mkdir(mode=0o700)
     create_log(path / LOG_FOLDER, identity)
     fsync_directory(path / LOG_FOLDER)  # LMDB fsyncs the file's contents, but not its directory entry

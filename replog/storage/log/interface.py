@@ -25,12 +25,15 @@ class Identity(msgspec.Struct, frozen=True):
         node: The id of the node.
         incarnation: The directory's id: 16 random bytes, generated each time a directory is formatted (P9).
         membership: The cluster's initial members.
+        founding_version: The cluster version at which the node founds the cluster if its log is empty. 0 if the
+            directory was formatted for an existing cluster or by release 0.1.
     """
 
     cluster: bytes
     node: NodeId
     incarnation: bytes
     membership: Membership
+    founding_version: int = 0
 
 
 class DurableLog(Protocol):

@@ -269,13 +269,17 @@ class _StoredIdentity(msgspec.Struct, array_like=True, frozen=True):
     node: NodeId
     incarnation: bytes
     membership: Membership
+    founding_version: int = 0
 
 
 def encode_identity(identity: Identity) -> bytes:
     """Encode an identity with its checksum, for both the log's record and the ``identity`` file."""
     membership = msgspec.Raw(encode_value(identity.membership))
     stored = (FORMAT_VERSION, identity.cluster, identity.node, identity.incarnation, membership)
-    return seal(IDENTITY_KEY, msgspec.msgpack.encode(stored))
+    return seal(
+        IDENTITY_KEY,
+        msgspec.msgpack.encode((*stored, identity.founding_version) if identity.founding_version else stored),
+    )
 
 
 def decode_identity(data: bytes | memoryview | None) -> Identity:
@@ -286,7 +290,7 @@ def decode_identity(data: bytes | memoryview | None) -> Identity:
             f"the data directory has format version {stored.format_version} and this program reads versions "
             f"{FIRST_RELEASE_FORMAT} to {FORMAT_VERSION} only; nothing was changed, so use the release that wrote it"
         )
-    return Identity(stored.cluster, stored.node, stored.incarnation, stored.membership)
+    return Identity(stored.cluster, stored.node, stored.incarnation, stored.membership, stored.founding_version)
 
 
 def has_older_format(identity: bytes | memoryview | None) -> bool:

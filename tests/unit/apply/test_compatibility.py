@@ -10,8 +10,9 @@ import pytest
 from replog.apply import compatibility as machine_terms_module
 from replog.apply import metadata
 from replog.apply.applier import Applier
-from replog.apply.compatibility import APPLY_VERSION, compatibility_parameters, difference, python_tag
+from replog.apply.compatibility import compatibility_parameters, difference, python_tag
 from replog.apply.sessions import SessionOptions
+from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import StorageError
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
@@ -49,8 +50,8 @@ def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.Monke
     applier.flush()
     applier.end_flush()
     assert Applier(Ledger(), store).applied_through == 1
-    monkeypatch.setattr(metadata, "APPLY_VERSION", APPLY_VERSION - 1)
-    with pytest.raises(StorageError, match=f"is {APPLY_VERSION}, and this program has version {APPLY_VERSION - 1}"):
+    monkeypatch.setattr(metadata, "NEWEST_CLUSTER_VERSION", BASE_CLUSTER_VERSION - 1)
+    with pytest.raises(StorageError, match=f"is {BASE_CLUSTER_VERSION}, .* up to {BASE_CLUSTER_VERSION - 1}"):
         Applier(Ledger(), store)
 
 

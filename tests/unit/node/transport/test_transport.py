@@ -14,10 +14,11 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility import APPLY_VERSION, compatibility_parameters
+from replog.apply.compatibility import compatibility_parameters
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key
+from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.net.dial import connected_socket
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Ballot, NodeId, Slot
@@ -337,7 +338,7 @@ def hello_of(member: Member, **changes: object) -> Hello:
             "[sessions] sessions_max: 10000 here, 7 there",
         ),
         ({"terms": (*TERMS[:2], ("Python", "cpython-399"), *TERMS[3:])}, "here, cpython-399 there"),
-        ({"terms": ()}, f"the replicated machine's version: {APPLY_VERSION} here, unknown there"),
+        ({"terms": ()}, f"the replicated machine's version: {BASE_CLUSTER_VERSION} here, unknown there"),
         ({"terms": (*TERMS, ("something new", "1"))}, "something new: unknown here, 1 there"),
         ({"lineage": Lineage(founders=(NodeId(2),))}, "n2 was founded alone, and n1 with n1, n2, n3: initialise"),
     ],

@@ -1,0 +1,114 @@
+"""Version negotiation: the ``Profile`` that each end sends in the handshake, and the rules that compare two profiles.
+
+The handshake's framing never changes, and its messages only gain trailing fields. So any two releases can read each
+other's profile, and a refusal can name both releases.
+
+The *wire version* says which message kinds an end can decode. Two ends use the highest one that both have. The *cluster
+version* says what the log's slots mean (``apply.versions``). It concerns only nodes.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from replog.apply.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, describe_range
+
+RELEASE: Final = "0.2.0.dev0"
+"""This release. It repeats the version in ``pyproject.toml``, because reading a package's metadata is slow."""
+
+BASE_WIRE_VERSION: Final = 2
+"""The messages of release 0.1. It is the oldest wire version that is supported."""
+WIRE_VERSION_3: Final = 3
+"""Adds the message kinds of release 0.2."""
+NEWEST_WIRE_VERSION: Final = WIRE_VERSION_3
+
+TEXT_CHARACTERS_MAX: Final = 200
+Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
+Version = Annotated[int, Meta(ge=0, le=2**31)]
+
+
+class Profile(msgspec.Struct, array_like=True, frozen=True):
+    """What one end of a connection runs and supports. The defaults describe release 0.1, which sends no profile.
+
+    A client fills in only the release and the wire versions.
+
+    Attributes:
+        release: The release of replog.
+        wire_min, wire_max: The range of wire versions.
+        cluster_min, cluster_max: The range of cluster versions that the release has.
+        cluster_version: The cluster version in force at the node's applied slot, or 0 if it has applied no batch.
+        prepared_version: The cluster version that the node's stored state requires of any release that opens it.
+        founding_version: The cluster version at which the node would found a cluster whose log is empty.
+        python: The Python version, or empty if unknown.
+        machine: The state machine's class as ``module:Class``. Empty if it is unknown or the node is a witness.
+        machine_min, machine_max: The range of versions that the state machine declares.
+    """
+
+    release: Text = "0.1.0"
+    wire_min: Version = BASE_WIRE_VERSION
+    wire_max: Version = BASE_WIRE_VERSION
+    cluster_min: Version = BASE_CLUSTER_VERSION
+    cluster_max: Version = BASE_CLUSTER_VERSION
+    cluster_version: Version = BASE_CLUSTER_VERSION
+    prepared_version: Version = BASE_CLUSTER_VERSION
+    founding_version: Version = BASE_CLUSTER_VERSION
+    python: Text = ""
+    machine: Text = ""
+    machine_min: Version = 1
+    machine_max: Version = 1
+
+    @property
+    def required_version(self) -> int:
+        """The cluster version that a peer's release must have."""
+        return max(self.cluster_min, self.cluster_version, self.prepared_version)
+
+
+BASE_PROFILE: Final = Profile()
+"""The profile of an end that sent none."""
+
+
+CLIENT_PROFILE: Final = Profile(RELEASE, BASE_WIRE_VERSION, NEWEST_WIRE_VERSION)
+"""The profile that this release sends as a client."""
+
+
+def wire_version(own: Profile, theirs: Profile) -> int:
+    """Return the wire version that two compatible ends use."""
+    return min(own.wire_max, theirs.wire_max)
+
+
+def wire_refusal(name: str, own: Profile, other: str, theirs: Profile) -> str:
+    """Return why the ends called ``name`` and ``other`` have no wire version in common, or an empty string."""
+    if max(own.wire_min, theirs.wire_min) <= wire_version(own, theirs):
+        return ""
+    older = name if own.wire_max < theirs.wire_max else other
+    return (
+        f"{name} runs replog {own.release} with wire {describe_range(own.wire_min, own.wire_max)}, and {other} runs "
+        f"replog {theirs.release} with wire {describe_range(theirs.wire_min, theirs.wire_max)}: upgrade {older}"
+    )
+
+
+def peer_refusal(name: str, own: Profile, other: str, theirs: Profile) -> str:
+    """Return why the releases of the nodes ``name`` and ``other`` cannot share a log, or an empty string."""
+    return (
+        wire_refusal(name, own, other, theirs)
+        or _cluster_refusal(name, own, other, theirs)
+        or _cluster_refusal(other, theirs, name, own)
+    )
+
+
+def _cluster_refusal(newer: str, requires: Profile, older: str, has: Profile) -> str:
+    if requires.required_version <= has.cluster_max:
+        return ""
+    return (
+        f"{older} runs replog {has.release}, which has cluster versions up to {has.cluster_max}, but {newer} runs "
+        f"replog {requires.release} and requires cluster version {requires.required_version}: upgrade {older}"
+    )
+
+
+def allows_mixed_python(own: Profile, theirs: Profile) -> bool:
+    """Return whether two nodes may run different Python versions, which cluster version 10 allows."""
+    version = max(own.cluster_version, theirs.cluster_version) or min(own.founding_version, theirs.founding_version)
+    return version >= CLUSTER_VERSION_10

@@ -43,7 +43,7 @@ from replog.storage.lmdb.environment import (
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .errors import StateFile, UnknownFormat, rebuild
-from .rows import ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, is_sound
+from .rows import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, is_sound
 from .space import StateSpace
 from .write_buffer import Row
 
@@ -244,6 +244,24 @@ class StateEnvironment(StateFile):
             raise self.damaged_row(tree, damaged)
         return rows, rows[-1][0] if is_more else None
 
+    def rows_in(
+        self,
+        transaction: lmdb.Transaction[bytes],
+        start: bytes,
+        stop: bytes | None,
+        count: int,
+        covered: Container[bytes],
+    ) -> tuple[list[Row], bytes | None]:
+        """Return the first rows of the state machine's data like ``rows``, as a snapshot's transaction sees them."""
+        try:
+            cursor = transaction.cursor(self.trees[DATA])
+            rows, is_more, damaged = _first_rows(cursor, SEEDS[DATA], start, stop, count, covered, is_reverse=False)
+        except lmdb.Error as error:
+            raise self.unreadable(error) from error
+        if damaged is not None:
+            raise self.damaged_row(DATA, damaged)
+        return rows, rows[-1][0] if is_more else None
+
     def record(self, key: bytes) -> bytes | None:
         """Return a metadata record from the main tree, or None."""
         with self._lock, begin_reading(self._env) as transaction:
@@ -333,10 +351,22 @@ class StateEnvironment(StateFile):
     def begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]:
         """Begin a read transaction for a snapshot. The memory map cannot be resized until ``end_snapshot``."""
         with self._writing:
-            if not self._snapshots:
-                self._space.reserve(max(ahead_bytes, self._space.file_bytes))
-            transaction = begin_reading(self._env)
-            self._snapshots.add(snapshot)
+            return self._begin_snapshot(snapshot, ahead_bytes)
+
+    def try_begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes] | None:
+        """Begin a read transaction like ``begin_snapshot``, or return None if another thread is writing."""
+        if not self._writing.acquire(blocking=False):
+            return None
+        try:
+            return self._begin_snapshot(snapshot, ahead_bytes)
+        finally:
+            self._writing.release()
+
+    def _begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]:
+        if not self._snapshots:
+            self._space.reserve(max(ahead_bytes, self._space.file_bytes))
+        transaction = begin_reading(self._env)
+        self._snapshots.add(snapshot)
         return transaction
 
     def end_snapshot(self, snapshot: object) -> None:

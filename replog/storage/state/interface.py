@@ -20,6 +20,8 @@ MEMBERSHIP_KEY: Final = b"membership"
 """The key of the record that holds the membership at the applied slot. Absent before the first change."""
 GENESIS_KEY: Final = b"genesis"
 """The key of the record that identifies the cluster's first batch (``genesis_of``). Absent in older states."""
+TIMER_COUNT_KEY: Final = b"timers"
+"""The key of the record that holds the number of pending timers (see ``apply.timers``). Absent before the first."""
 FIRST_RELEASE_KEY: Final = b"first release"
 """The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release``)."""
 REPLAYING: Final = b"replaying"
@@ -41,6 +43,16 @@ class StateSnapshot(Protocol):
 
     def close(self) -> None:
         """Release the snapshot. Idempotent, and safe to call from any thread."""
+
+
+class RangeSnapshot(Protocol):
+    """The rows of one key range as they were at one moment, which can be read while the store keeps changing."""
+
+    def rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the rows in key order. Raises ``Damaged`` or ``StorageError``."""
+
+    def close(self) -> None:
+        """Release the snapshot. Idempotent."""
 
 
 class StateStore(Protocol):
@@ -119,6 +131,13 @@ class StateStore(Protocol):
 
     def open_snapshot(self) -> StateSnapshot:
         """Open a snapshot of the last completed flush. Raises ``StorageError``."""
+
+    def open_range(self, start: bytes, stop: bytes | None) -> RangeSnapshot | None:
+        """Open a snapshot of the rows with ``start <= key < stop``, including the changes that are not flushed yet.
+
+        Call this on the owner's thread. It never waits: it returns None while another thread is writing the file, or
+        if the process lacks the resources. Installing a snapshot closes the result. Raises ``StorageError``.
+        """
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
         """Return the id and bytes of a snapshot for a witness: the given metadata, but no state machine data."""

@@ -22,7 +22,7 @@ from typing import Final
 
 import lmdb
 
-from replog.errors import AddressSpaceFull, Damaged, ReplogError, StorageError, StorageFull
+from replog.errors import AddressSpaceFull, Damaged, Lacking, ReplogError, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.process.resources import lacking
 from replog.storage.files.atomic import fsync_directory
@@ -32,6 +32,7 @@ from replog.storage.lmdb.environment import DATA_FILE, replace_data_file
 from replog.storage.lmdb.page_cache import settle
 
 from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, put_position, remove_directory
+from .range_snapshot import LmdbRangeSnapshot
 from .rows import DATA, RECORDS, SUM_BYTES, seal_all
 from .snapshot_receiver import ReceivedSnapshot
 from .snapshot_stream import LmdbStateSnapshot, bare_stream
@@ -104,7 +105,7 @@ class LmdbStateStore:
         self._forget_changes()
         self._is_flushed = False
         self._received: ReceivedSnapshot | None = None
-        self._snapshots: set[LmdbStateSnapshot] = set()
+        self._snapshots: set[LmdbStateSnapshot | LmdbRangeSnapshot] = set()
         self._failure = Failure()
 
     @classmethod
@@ -286,6 +287,22 @@ class LmdbStateStore:
         self._failure.refuse()
         try:
             snapshot = LmdbStateSnapshot(self._environment, _SNAPSHOT_HEADROOM_BYTES, self._snapshots.discard)
+        except (lmdb.Error, OSError) as error:
+            raise self._environment.unreadable(error) from error
+        self._snapshots.add(snapshot)
+        return snapshot
+
+    def open_range(self, start: bytes, stop: bytes | None) -> LmdbRangeSnapshot | None:
+        """Open a snapshot of a key range with its unflushed changes, or return None if that is impossible right now.
+
+        Close it soon, like the result of ``open_snapshot``. Raises ``StorageError``.
+        """
+        snapshot = LmdbRangeSnapshot(self._environment, start, stop, self._snapshots.discard)
+        try:
+            if not snapshot.begin((self._data_flushing, self._data), _SNAPSHOT_HEADROOM_BYTES):
+                return None
+        except Lacking:
+            return None
         except (lmdb.Error, OSError) as error:
             raise self._environment.unreadable(error) from error
         self._snapshots.add(snapshot)

@@ -77,6 +77,20 @@ class MemorySnapshot:
         """Do nothing, because an in-memory snapshot holds no resources."""
 
 
+class MemoryRangeSnapshot:
+    """A ``RangeSnapshot`` that holds a copy of its rows."""
+
+    def __init__(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        self._rows = list(rows)
+
+    def rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the rows in key order."""
+        return iter(self._rows)
+
+    def close(self) -> None:
+        """Do nothing, because an in-memory snapshot holds no resources."""
+
+
 class MemoryStateStore:
     """An in-memory ``StateStore``. Data counts as durable if it survives ``crash``."""
 
@@ -200,6 +214,10 @@ class MemoryStateStore:
     def open_snapshot(self) -> MemorySnapshot:
         """Open a snapshot of the last completed flush."""
         return MemorySnapshot(self._durable)
+
+    def open_range(self, start: bytes, stop: bytes | None) -> MemoryRangeSnapshot | None:
+        """Open a snapshot of the rows with ``start <= key < stop``, including the changes that are not flushed yet."""
+        return MemoryRangeSnapshot(self.scan(start, stop))
 
     def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
         """Return the id and bytes of a snapshot for a witness: the given metadata, but no state machine data."""

@@ -60,6 +60,7 @@ _HOMES = {
     "StorageError": "errors",
     "StorageFull": "errors",
     "Timing": "client",
+    "TimerState": "state_machine",
     "TlsOptions": "client",
     "Unavailable": "errors",
     "UnsupportedVersion": "errors",
@@ -135,6 +136,7 @@ if TYPE_CHECKING:
     from .state_machine import State as State
     from .state_machine import StateMachine as StateMachine
     from .state_machine import StateView as StateView
+    from .state_machine import TimerState as TimerState
     from .storage.datadir.create import format_directory as format_directory
     from .wire.client_messages import LogEntry as LogEntry
     from .wire.status import NodeStatus as NodeStatus

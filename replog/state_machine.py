@@ -9,7 +9,7 @@ from __future__ import annotations
 import abc
 import inspect
 from collections.abc import Iterable, Iterator
-from typing import ClassVar, Protocol, overload
+from typing import Any, ClassVar, Protocol, overload
 
 import msgspec
 
@@ -23,6 +23,12 @@ WRITES_MAX = 65_536
 """The maximum number of keys that one command may put or delete."""
 WRITES_BYTES_MAX = 64 * 2**20
 """The maximum total size of the values that one command may put. Values of up to 1 KiB are not counted."""
+TIMER_NAME_BYTES_MAX = 400
+"""The maximum length of a timer's name. Names must not be empty."""
+TIMER_PAYLOAD_BYTES_MAX = 2**20
+"""The maximum length of a timer's payload."""
+TIMERS_MAX = 10_000_000
+"""The maximum number of pending timers."""
 CURSOR_BYTES_MAX = 4096
 """The maximum length of the cursor that ``StateMachine.migrate_step`` returns."""
 VERSION_MAX = 2**31
@@ -36,7 +42,7 @@ class Command(msgspec.Struct, frozen=True, gc=False):
         payload: The bytes that the client submitted.
         slot: The log slot (Raft: log index) that contains the command.
         offset: The command's position within the slot.
-        session: The id of the client session that submitted the command.
+        session: The id of the client session that submitted the command, or 0 for a timer.
         time_ms: Log time in milliseconds since the Unix epoch. It is the same on every replica, and is the only clock
             that a state machine may use. It follows the clocks of a quorum and never decreases. If it gets ahead of
             those clocks, it runs 10% slower until they catch up.
@@ -148,6 +154,42 @@ class State(StateView, Protocol):
         """
 
 
+class TimerState(State, Protocol):
+    """A ``State`` that also has timers. ``apply`` always receives one; annotate it with this type to use them.
+
+    Scheduling and cancelling are writes: they take effect together with the command, or not at all if it raises.
+    """
+
+    def schedule(self, name: bytes | str, at_ms: int, payload: bytes) -> None:
+        """Run ``payload`` as a command of session 0, once, when log time reaches ``at_ms``.
+
+        Timers fire in order of time and name, on every replica, whether or not a client is connected. A timer that
+        raises is rolled back, logged and not retried. One command may schedule or cancel at most 65,536 timers.
+
+        Args:
+            name: 1 to 400 bytes; a ``str`` is encoded as UTF-8. A pending timer with this name is replaced.
+            at_ms: Log time in milliseconds since the Unix epoch, such as ``command.time_ms + 5000``. A timer whose time
+                has passed fires as soon as possible.
+            payload: At most 1 MiB. ``apply`` receives it as ``command.payload``.
+
+        Raises:
+            TypeError: An argument has the wrong type.
+            ValueError: An argument is outside these limits, or 10,000,000 timers are pending.
+            RuntimeError: The cluster was upgraded from a release without timers, and the upgrade is not finalized.
+        """
+
+    def cancel(self, name: bytes | str) -> None:
+        """Cancel the timer with this name. It is not an error if none is pending.
+
+        Args:
+            name: The name that was passed to ``schedule``.
+
+        Raises:
+            TypeError: ``name`` is neither ``bytes`` nor ``str``.
+            ValueError: The name's length is invalid, or the command has written too many timers.
+        """
+
+
 class StateMachine(abc.ABC):
     """Base class of an application's replicated state machine.
 
@@ -174,7 +216,7 @@ class StateMachine(abc.ABC):
                 raise TypeError(f"{cls.__name__}.{name} must be a plain function: no async def, no yield")
 
     @abc.abstractmethod
-    def apply(self, state: State, command: Command) -> bytes:
+    def apply(self, state: Any, command: Command) -> bytes:
         """Execute one command and return its reply, of at most 8 MiB.
 
         The writes and the reply must depend only on ``state`` and ``command`` (``docs/PROTOCOL.md``, "What a state
@@ -182,7 +224,8 @@ class StateMachine(abc.ABC):
         rolled back, and the client gets ``CommandFailed``.
 
         Args:
-            state: The replicated state, including the writes of all earlier commands.
+            state: The replicated state, including the writes of all earlier commands. An override annotates it as
+                ``State``, or as ``TimerState`` to use timers.
             command: The payload, with its log position and log time.
         """
 

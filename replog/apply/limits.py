@@ -51,3 +51,6 @@ flushed atomically, so all its writes stay in memory until then.
 
 SLOT_REPLIES_BYTES_MAX: Final = 64 * 2**20
 """The most reply bytes in one slot, over all sessions; further commands must be resent (``SequenceGap``)."""
+
+TIMERS_PER_SLOT_MAX: Final = 1_000
+"""The most timers that fire in one slot. Further due timers fire in the next slots."""

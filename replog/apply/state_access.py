@@ -19,11 +19,21 @@ from typing import Any, Final, NoReturn, TypeVar, overload
 from weakref import ref
 
 from replog.errors import StorageError
-from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
+from replog.state_machine import (
+    KEY_BYTES_MAX,
+    TIMER_NAME_BYTES_MAX,
+    TIMER_PAYLOAD_BYTES_MAX,
+    TIMERS_MAX,
+    VALUE_BYTES_MAX,
+    WRITES_BYTES_MAX,
+    WRITES_MAX,
+)
 from replog.storage.state.interface import StateStore
 from replog.storage.state.write_buffer import Generation, Window, merge_buffered, scan_by_windows
 
 from .fixed_stack import get_limit, set_limit
+from .limits import NUMBER_MAX
+from .timers import Timer, Timers
 
 Rows = Iterator[tuple[bytes, bytes]]
 _Window = Callable[[bytes, bytes | None, int, bool], Window]
@@ -32,6 +42,10 @@ _T = TypeVar("_T")
 _STORE_FRAMES: Final = 100
 """More stack frames than any store lookup uses."""
 _NO_WRITES: Final = "a query can't write: submit a command, and write in apply"
+_NO_TIMERS: Final = (
+    "timers are not available until the upgrade is finalized, because a node of the previous release would not fire "
+    "them: upgrade every node, then run `replog upgrade finalize`"
+)
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -99,6 +113,14 @@ class Reader:
         """Raise ``TypeError``, because a query must not write."""
         raise TypeError(_NO_WRITES)
 
+    def schedule(self, name: bytes | str, at_ms: int, payload: bytes) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
+    def cancel(self, name: bytes | str) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
     def close(self) -> None:
         """Invalidate the view and close its open scans. Call when the query ends."""
         self._store = _CLOSED_STORE
@@ -154,16 +176,21 @@ _CLOSED = _Closed()
 
 
 class StagedState(Reader):
-    """A ``State`` that buffers a command's writes until the command succeeds.
+    """A ``TimerState`` that buffers a command's writes until the command succeeds.
 
     The Applier calls ``begin`` before it runs commands and ``end`` afterwards. After each command, ``CommandLoop``
-    takes the ``staged`` writes and calls ``forget`` if ``needs_cleanup`` is set.
+    takes the ``staged`` writes. If ``needs_cleanup`` is set, it also takes the ``timer_writes`` and calls ``forget``.
+
+    Args:
+        timers: The pending timers. Without them, ``schedule`` raises.
     """
 
-    __slots__ = ("_own", "_usual_writes", "large_bytes", "needs_cleanup", "staged")
+    __slots__ = ("_own", "_usual_writes", "large_bytes", "needs_cleanup", "staged", "timer_writes", "timers")
 
-    def __init__(self, store: StateStore) -> None:
+    def __init__(self, store: StateStore, timers: Timers | None = None) -> None:
         super().__init__(store)
+        self.timers = timers
+        self.timer_writes: dict[bytes, Timer | None] = {}
         self.staged: dict[bytes, bytes | None] = _CLOSED
         self.needs_cleanup = False
         self.large_bytes = 0
@@ -183,17 +210,24 @@ class StagedState(Reader):
 
     def successor(self) -> StagedState:
         """Invalidate this object, which a command has kept a reference to, and return its replacement."""
-        successor = StagedState(self._store)
+        successor = StagedState(self._store, self.timers)
         successor.failure, successor.misuse = self.failure, self.misuse
         successor.staged, self.staged = self.staged, _CLOSED
         return successor
 
     def forget(self) -> None:
-        """Close the scans that the last command left open, and reset the per-command counters."""
+        """Close the scans that the last command left open, drop its timers, and reset the per-command counters."""
         self._end_scans()
+        self.timer_writes.clear()
         self._own, self._usual_writes = None, WRITES_MAX
         self.large_bytes = 0
         self.needs_cleanup = False
+
+    def discard_writes(self) -> None:
+        """Undo the running command's writes and timers so far, and close its scans. The command continues."""
+        if len(self.staged):
+            self.staged.clear()
+        self.forget()
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...
@@ -284,6 +318,60 @@ class StagedState(Reader):
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
         try:
             return _with_stack(read, start, stop, count, is_reverse)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
+    def schedule(self, name: bytes | str, at_ms: int, payload: bytes) -> None:
+        """Stage a timer. See ``TimerState.schedule``."""
+        name = self._timer_name("schedule", name)
+        if type(at_ms) is not int:
+            self._refuse(TypeError(f"schedule: at_ms must be an int, not {type(at_ms).__name__}"))
+        if not 0 <= at_ms <= NUMBER_MAX:
+            self._refuse(ValueError("schedule: at_ms must be from 0 to 2**62 milliseconds since the Unix epoch"))
+        if type(payload) is not bytes:
+            self._refuse(TypeError(f"schedule: payload must be bytes, not {type(payload).__name__}"))
+        if len(payload) > TIMER_PAYLOAD_BYTES_MAX:
+            limit = f"at most {TIMER_PAYLOAD_BYTES_MAX:,} bytes"
+            self._refuse(ValueError(f"schedule: a payload has {limit}, not {len(payload):,}"))
+        if self.timers is None or not self.timers.is_enabled:
+            raise RuntimeError(_NO_TIMERS)
+        if self.timers.count + len(self.timer_writes) >= TIMERS_MAX and not self._is_timer_known(self.timers, name):
+            raise ValueError(f"schedule: at most {TIMERS_MAX:,} timers can be pending; cancel some, or let them fire")
+        if len(payload) > SMALL_VALUE_BYTES:
+            self._take_large(payload)
+        self.needs_cleanup = True
+        self.timer_writes[name] = Timer(at_ms, name, payload)
+
+    def cancel(self, name: bytes | str) -> None:
+        """Stage the cancellation of a timer. See ``TimerState.cancel``."""
+        name = self._timer_name("cancel", name)
+        if self.timers is not None and self.timers.is_enabled:
+            self.needs_cleanup = True
+            self.timer_writes[name] = None
+
+    def _timer_name(self, called: str, name: Any) -> bytes:
+        """Return a timer's name as bytes, after checking the name and that the command may write another timer."""
+        len(self.staged)  # raises outside a command
+        if type(name) is str:
+            try:
+                name = name.encode()
+            except UnicodeEncodeError:
+                self._refuse(ValueError(f"{called}: the name {name!r:.100} cannot be encoded as UTF-8"))
+        if type(name) is not bytes:
+            self._refuse(TypeError(f"{called}: a timer's name must be bytes or str, not {type(name).__name__}"))
+        if not 0 < len(name) <= TIMER_NAME_BYTES_MAX:
+            self._refuse(
+                ValueError(f"{called}: a timer's name has 1 to {TIMER_NAME_BYTES_MAX} bytes, not {len(name):,}")
+            )
+        if len(self.timer_writes) >= WRITES_MAX and name not in self.timer_writes:
+            self._refuse(ValueError(f"one command schedules or cancels at most {WRITES_MAX:,} timers"))
+        return name
+
+    def _is_timer_known(self, timers: Timers, name: bytes) -> bool:
+        """Return whether a timer with this name is pending or staged, so that scheduling it again adds none."""
+        try:
+            return self.timer_writes.get(name) is not None or _with_stack(timers.is_pending, name)
         except StorageError as error:
             self._remember(error)
             raise

@@ -139,6 +139,7 @@ def _state_lines(state: StateReport | None) -> list[tuple[str, str]]:
     return [
         ("applied", f"through slot {state.applied_through:,} on disk; the log is replayed from there"),
         ("state", f"{state.row_count:,} rows; {_sizes(state)}"),
+        *([("timers", f"{state.timer_count:,} pending")] if state.timer_count else []),
     ]
 
 

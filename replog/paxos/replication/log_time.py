@@ -118,6 +118,12 @@ class LogTime:
         self._stamped_at_s = self._now_s
         return int(stamp_ms)
 
+    def seconds_until(self, time_ms: int) -> float:
+        """Return how long it takes until a new batch is stamped with at least ``time_ms``; 0 or less if it would be."""
+        by_clock_s = (time_ms - self._believed_ms) / 1000 - self._now_s
+        by_slewing_s = (time_ms - self._stamp_ms) / 1000 / (1 - SLEW) - (self._now_s - self._stamped_at_s)
+        return min(by_clock_s, by_slewing_s)
+
     def _current_ms(self, lead_ms: float) -> float:
         """Return the current log time, given ``lead_ms``, the quorum's clock minus this node's monotonic clock."""
         elapsed_ms = (self._now_s - self._stamped_at_s) * 1000

@@ -23,7 +23,7 @@ from replog.storage.lmdb.read_only import PinnedEnvironment, pinned, pinned_reco
 
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from .errors import StateFile, UnknownFormat, describe_damaged, rebuild, unknown_format
-from .interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY
+from .interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, TIMER_COUNT_KEY
 from .rows import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
 from .snapshot_stream import LmdbStateSnapshot
 
@@ -43,6 +43,7 @@ class StateReport:
         unfinished: A flush that is complete except for writing LMDB's meta page, if any.
         is_bare: Whether this is a witness's state, which has no state machine data.
         installed_through: The slot of the last installed snapshot; 0 if none was installed.
+        timer_count: The number of pending timers.
     """
 
     applied_through: Slot
@@ -54,6 +55,7 @@ class StateReport:
     unfinished: UnfinishedCommit | None
     is_bare: bool = False
     installed_through: Slot = BEFORE_LOG
+    timer_count: int = 0
 
 
 def inspect_state(path: Path) -> StateReport:
@@ -101,6 +103,7 @@ def damaged_rows(environment: PinnedEnvironment) -> list[str]:
 def _report(environment: PinnedEnvironment) -> StateReport:
     position = decode_position(bytes(environment.transaction.get(POSITION_KEY, b"")), allow_first_release=True)
     pages = environment.pages
+    timers = bytes(environment.transaction.get(TIMER_COUNT_KEY, b"", db=environment.trees[RECORDS]))
     return StateReport(
         applied_through=position.applied_through,
         row_count=pages.entries,
@@ -111,6 +114,7 @@ def _report(environment: PinnedEnvironment) -> StateReport:
         unfinished=pages.unfinished,
         is_bare=environment.transaction.get(BARE_KEY, db=environment.trees[RECORDS]) is not None,
         installed_through=position.installed_through,
+        timer_count=int.from_bytes(timers[:-SUM_BYTES]),
     )
 
 

@@ -1,0 +1,108 @@
+"""Durable timers: commands that the state machine schedules for a later log time.
+
+Timers are stored in the Applier's records, so flushes, snapshots and backups include them:
+
+    timer/name/<name>           at_ms (8 bytes), then the payload
+    timer/time/<at_ms><name>    empty; these keys sort in firing order
+    timers                      the number of pending timers (8 bytes)
+
+Only the earliest few timers are cached. Memory use and startup time therefore do not depend on the number of pending
+timers, and an operation costs one B-tree lookup.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Mapping
+from itertools import islice
+from typing import Final, NamedTuple
+
+from replog.storage.state.interface import TIMER_COUNT_KEY, StateStore
+
+FIRED_TAG: Final = 20
+WRITTEN_TAG: Final = 21
+"""The tags of a fired timer and of a scheduled or cancelled timer in the digest (``RunningDigest.note``)."""
+
+_BY_NAME: Final = b"timer/name/"
+_BY_TIME: Final = b"timer/time/"
+_NUMBER_BYTES: Final = 8
+_CACHED_MAX: Final = 128
+"""The most timers in the cache of the earliest ones."""
+
+
+class Timer(NamedTuple):
+    """A pending timer. Timers fire in the sort order of these tuples."""
+
+    at_ms: int
+    name: bytes
+    payload: bytes
+
+
+TimerWrites = Mapping[bytes, Timer | None]
+"""The timers that one command has scheduled, by name. None cancels a timer."""
+
+
+class Timers:
+    """The pending timers of one state."""
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self.is_enabled = False
+        """Whether the cluster version in force has timers."""
+        self.count = int.from_bytes(store.get_record(TIMER_COUNT_KEY) or b"")
+        self._earliest: list[bytes] = []
+        """The keys (time, then name) of the earliest timers, sorted and without gaps. Refilled once it is empty."""
+
+    @property
+    def next_ms(self) -> int | None:
+        """The log time at which the earliest timer is due, or None if no timer is pending."""
+        return int.from_bytes(self._first()[:_NUMBER_BYTES]) if self.count else None
+
+    def is_pending(self, name: bytes) -> bool:
+        return self._store.get_record(_BY_NAME + name) is not None
+
+    def take_due(self, time_ms: int) -> Timer | None:
+        """Remove and return the earliest timer if log time ``time_ms`` has reached it."""
+        at_ms = self.next_ms
+        if at_ms is None or at_ms > time_ms:
+            return None
+        name = self._first()[_NUMBER_BYTES:]
+        stored = self._store.get_record(_BY_NAME + name)
+        assert stored is not None, name
+        self.write({name: None})
+        return Timer(at_ms, name, stored[_NUMBER_BYTES:])
+
+    def write(self, writes: TimerWrites) -> None:
+        """Store the timers that a command has scheduled or cancelled. A timer replaces one with the same name."""
+        for name, timer in writes.items():
+            self._remove(name)
+            if timer is not None:
+                self._add(timer)
+        self._store.put_record(TIMER_COUNT_KEY, self.count.to_bytes(_NUMBER_BYTES))
+
+    def _first(self) -> bytes:
+        if not self._earliest:
+            rows = islice(self._store.scan_records(_BY_TIME), _CACHED_MAX)
+            self._earliest = [key[len(_BY_TIME) :] for key, _ in rows]
+        return self._earliest[0]
+
+    def _add(self, timer: Timer) -> None:
+        at = timer.at_ms.to_bytes(_NUMBER_BYTES)
+        position, earliest = at + timer.name, self._earliest
+        self._store.put_record(_BY_NAME + timer.name, at + timer.payload)
+        self._store.put_record(_BY_TIME + position, b"")
+        if len(earliest) == self.count or (earliest and position < earliest[-1]):  # else uncached timers may precede it
+            insort(earliest, position)
+            del earliest[_CACHED_MAX:]
+        self.count += 1
+
+    def _remove(self, name: bytes) -> None:
+        stored = self._store.get_record(_BY_NAME + name)
+        if stored is None:
+            return
+        position, earliest = stored[:_NUMBER_BYTES] + name, self._earliest
+        self._store.put_record(_BY_NAME + name, None)
+        self._store.put_record(_BY_TIME + position, None)
+        if earliest and position <= earliest[-1]:
+            del earliest[bisect_left(earliest, position)]
+        self.count -= 1

@@ -147,6 +147,27 @@ class CommandFailed(ReplogError):
         self.text = text
 
 
+class Rejected(ReplogError):
+    """A service's method declined a call. This is a normal outcome, so no traceback is logged.
+
+    Raise it, or a subclass, in a command or query. A command's writes are rolled back, and the caller gets an exception
+    of the same class with the same ``args`` and attributes.
+
+    Attributes:
+        rejection_name: The name by which the caller finds the class. It defaults to the class's name. Set it in the
+            class body to rename a class compatibly, or to tell two classes with the same name apart.
+    """
+
+    exit_code = 4
+    rejection_name = "Rejected"
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        super().__init_subclass__(**arguments)
+        if "rejection_name" not in vars(cls):
+            prefix = "replog." if cls.__module__.startswith("replog.") else ""
+            cls.rejection_name = prefix + cls.__qualname__.rpartition("<locals>.")[2]
+
+
 class SessionExpired(ReplogError):
     """The client's session expired, so its unanswered commands may or may not have been applied.
 
@@ -217,6 +238,10 @@ class StateDiverged(ReplogError):
 
 class UnsupportedVersion(ConfigError):
     """This node's code lacks the version that is in force in the log, so the node stops. Its data is intact."""
+
+
+class SchemaChanged(ConfigError):
+    """A service's code would reinterpret the stored rows, so the node does not start. Its data is intact."""
 
 
 class MemberRemoved(ReplogError):

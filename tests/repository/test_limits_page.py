@@ -39,31 +39,31 @@ def limit_of(what: str) -> str:
 @pytest.mark.parametrize(
     ("what", "limit"),
     [
-        ("a turn of a node", f"{LONG_S} s"),
-        ("a key", f"1 to {KEY_BYTES_MAX} bytes"),
-        ("a value", f"{VALUE_BYTES_MAX:,} bytes"),
-        ("keys that one command puts or deletes", f"{WRITES_MAX:,}"),
-        ("large values that one command puts (above 1 KiB), together", f"{WRITES_BYTES_MAX:,} bytes"),
-        ("a reply", f"{REPLY_BYTES_MAX:,} bytes"),
-        ("memory that one command takes while it runs", f"{COMMAND_MEMORY_BYTES:,} bytes"),
-        ("an answer to a query", f"{ANSWER_BYTES_MAX:,} bytes"),
-        ("a command, a query's request", f"`[node] command_bytes_max`, {CONFIG.node.command_bytes_max:,} bytes"),
-        ("a `submit_many`, together", f"`call_bytes_max`, {CLIENT.call_bytes_max:,} bytes"),
-        ("the text of an error of `apply`", f"{FAILURE_BYTES_MAX:,} bytes"),
-        ("sessions", f"`[sessions] sessions_max`, {CONFIG.sessions.sessions_max:,}"),
+        ("One event-loop iteration", f"{LONG_S} s"),
+        ("A key", f"1 to {KEY_BYTES_MAX} bytes"),
+        ("A value", f"{VALUE_BYTES_MAX:,} bytes"),
+        ("Keys that one command puts or deletes", f"{WRITES_MAX:,}"),
+        ("Values above 1 KiB that one command puts", f"{WRITES_BYTES_MAX:,} bytes"),
+        ("A command's reply", f"{REPLY_BYTES_MAX:,} bytes"),
+        ("Memory that one command uses", f"{COMMAND_MEMORY_BYTES:,} bytes"),
+        ("A query's reply", f"{ANSWER_BYTES_MAX:,} bytes"),
+        ("A command or a query's request", f"`[node] command_bytes_max`, {CONFIG.node.command_bytes_max:,} bytes"),
+        ("All commands of a `submit_many`", f"`call_bytes_max`, {CLIENT.call_bytes_max:,} bytes"),
+        ("The text of an error of `apply`", f"{FAILURE_BYTES_MAX:,} bytes"),
+        ("Sessions (one per client)", f"`[sessions] sessions_max`, {CONFIG.sessions.sessions_max:,}"),
         (
-            "a session that applies nothing",
+            "Idle time of a session",
             f"`session_idle_max_s`, {CONFIG.sessions.session_idle_max_s:,.0f} s of log time",
         ),
         (
-            "replies of one session that its client has not acknowledged",
+            "Unacknowledged replies of one session",
             f"{CONFIG.sessions.replies_kept_max:,} (`[sessions] replies_kept_max`), {REPLIES_KEPT_BYTES_MAX:,} bytes",
         ),
-        ("those of all sessions together", f"{ALL_REPLIES_KEPT_BYTES_MAX:,} bytes"),
-        ("commands under way of one client", f"`in_flight_commands_max`, {CLIENT.in_flight_commands_max:,}"),
-        ("commands that wait in one client", f"`waiting_commands_max`, {CLIENT.waiting_commands_max:,}"),
-        ("connections of a node", f"`[transport] connections_max`, {CONFIG.transport.connections_max:,}"),
-        ("slots kept for those that are behind", f"`[node] log_tail_slots`, {CONFIG.node.log_tail_slots:,}"),
+        ("Unacknowledged replies of all sessions", f"{ALL_REPLIES_KEPT_BYTES_MAX:,} bytes"),
+        ("Commands in flight per client", f"`in_flight_commands_max`, {CLIENT.in_flight_commands_max:,}"),
+        ("Commands queued per client", f"`waiting_commands_max`, {CLIENT.waiting_commands_max:,}"),
+        ("Client connections per node", f"`[transport] connections_max`, {CONFIG.transport.connections_max:,}"),
+        ("Slots retained for catch-up", f"`[node] log_tail_slots`, {CONFIG.node.log_tail_slots:,}"),
     ],
 )
 def test_the_page_has_the_numbers_of_the_code(what: str, limit: str) -> None:
@@ -79,8 +79,8 @@ def test_the_times_of_the_page_follow_from_the_defaults() -> None:
     assert f"after {CLIENT.hung_after_s} s of silence" in PAGE
     longer_s = [round(CLIENT.hung_after_s * times, 1) for times in (SLOWER_TIMES, SLOWEST_TIMES)]
     assert "then it waits {} s, then {} s".format(*longer_s) in PAGE
-    assert f"up to {SLOWEST_TIMES} times, until that was not needed for {PATIENT_S:.0f} s" in PAGE
-    assert f"{NodeOptions().unflushed_keys_max:,} (`[node] unflushed_keys_max`)" in PAGE
+    assert f"up to {SLOWEST_TIMES} times, and resets after {PATIENT_S:.0f} s" in PAGE
+    assert limit_of("Changed keys in memory") == f"`[node] unflushed_keys_max`, {NodeOptions().unflushed_keys_max:,}"
 
 
 class Writer(replog.StateMachine):

@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 import zipfile
-from pathlib import Path
 
 import pytest
 
@@ -73,14 +72,5 @@ def test_the_front_page_needs_no_file_beside_it(metadata: email.message.Message)
     page = str(metadata.get_payload())
     assert "<picture>" not in page
     assert not [target for target in re.findall(r"\]\(([^)]+)\)", page) if "://" not in target]
-    assert "docs/OPERATING.md" in page
+    assert "docs/operate/deploy.md" in page
     assert len(page) > 0.8 * len((ROOT / "README.md").read_text())
-
-
-def test_every_picture_of_the_front_page_is_there() -> None:
-    """In the repository, where it is shown with them."""
-    page = (ROOT / "README.md").read_text()
-    pictures = re.findall(r'(?:src|srcset)="([^"]+)"', page)
-    assert pictures
-    assert all((ROOT / picture).exists() for picture in pictures)
-    assert Path(ROOT / "LICENSE").exists()

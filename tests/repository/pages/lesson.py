@@ -1,16 +1,18 @@
-"""Does what a page tells to do, block by block, in one folder; says where it goes another way.
+"""Run the code blocks of a page in order, in one directory, and report the first that does not do what the page says.
 
-    python -m tests.repository.pages.lesson docs/tutorial.md FOLDER
+    python -m tests.repository.pages.lesson docs/tutorial.md NEW_DIRECTORY
 
-A block is one of these, and nothing else:
+A block has one of these kinds:
 
-- ``python`` and ``toml`` begin with ``# NAME``: a file of this name is written.
-- ``console``: behind ``$`` a line for the shell, below it what it prints, standard error included; ``...`` stands for
-  anything. Where nothing stands below it, anything is right. The line must end with 0.
-- ``terminal``: a line that goes on beside what follows, until the end of the page.
+- ``python`` and ``toml`` start with ``# NAME``, and are written to that file.
+- ``console`` has shell commands after ``$``, each followed by its output, including stderr. ``...`` matches anything,
+  and so does an empty output. Each command must exit with 0.
+- ``terminal`` has a command that keeps running until the end of the page.
+- ``pycon`` is run as a doctest.
+- ``sh`` has the commands for a checkout, ``pip install .`` and ``make``. Only the existence of the targets is checked.
 
-What needs a package that is not installed is compiled and not run, and so is what follows from it; it is named at the
-end. A ``replog status`` is repeated until it says what it should, as a person would.
+A file that imports a missing package is only compiled, commands that use it are skipped, and it is named at the end.
+``replog status`` is repeated until its output matches.
 """
 
 from __future__ import annotations
@@ -126,6 +128,13 @@ class Lesson:
                 for command, _ in commands(block.text):
                     if not self._is_wanting(command):
                         self._open_terminal(command)
+            case "pycon":
+                (self._folder / "session.txt").write_text(block.text)
+                self._say(block, "python -m doctest session.txt", "")
+            case "sh":
+                targets = re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+                for line in block.text.splitlines():
+                    assert line.partition("#")[0].strip() in ("pip install .", *(f"make {x}" for x in targets)), line
             case _:
                 raise AssertionError(f"line {block.line}: what is a block of kind {block.kind!r}?")
 

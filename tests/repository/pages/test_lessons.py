@@ -12,7 +12,9 @@ from tests.repository.imports import ROOT
 
 from .lesson import Block, blocks, commands, is_as_told, missing_packages
 
-LESSONS = ("docs/tutorial.md", "docs/guide/recipes.md")
+QUICK = ("README.md", "docs/tutorial.md")
+GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
+LESSONS = (*QUICK, *GUIDES)
 APART = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 """The pages name ports that another cluster of this machine may have."""
 
@@ -27,7 +29,7 @@ def _can_be_apart() -> bool:
 @pytest.mark.processes
 @pytest.mark.timeout(900)  # a person's first hour; on a machine that does something else besides, for long
 @pytest.mark.xdist_group("processes")
-@pytest.mark.parametrize("page", [LESSONS[0], *(pytest.param(page, marks=pytest.mark.long) for page in LESSONS[1:])])
+@pytest.mark.parametrize("page", [*QUICK, *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES)])
 def test_a_page_does_what_it_says(page: str, tmp_path: Path) -> None:
     """From its first block to its last; what needs a package that is not here is compiled, and said."""
     command = [sys.executable, "-m", "tests.repository.pages.lesson", str(ROOT / page), str(tmp_path / "lesson")]
@@ -44,7 +46,7 @@ def test_a_page_has_blocks_that_run_and_no_others(page: str) -> None:
     """A block of another kind would never be tried."""
     found = list(blocks((ROOT / page).read_text()))
     assert len(found) * 2 == (ROOT / page).read_text().count("```")
-    assert {block.kind for block in found} <= {"python", "toml", "console", "terminal"}
+    assert {block.kind for block in found} <= {"python", "toml", "console", "terminal", "pycon", "sh"}
 
 
 def test_a_block_is_compared_with_what_is_printed() -> None:

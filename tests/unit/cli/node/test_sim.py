@@ -48,8 +48,7 @@ def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> No
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.err
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/SIMULATOR.md"])
-def test_the_workload_of_a_page_fits_the_counter_of_the_first(replog: Replog, tmp_path: Path, page: str) -> None:
+def test_the_documented_workload_fits_the_counter_of_the_readme(replog: Replog, tmp_path: Path) -> None:
     """A command that is refused tests next to nothing; the verdict, which is last, would say so."""
     root = Path(__file__).parents[4]
     counter, workload = (
@@ -58,9 +57,9 @@ def test_the_workload_of_a_page_fits_the_counter_of_the_first(replog: Replog, tm
             for block in re.findall(r"^```python\n(.*?)^```", (root / name).read_text(), re.M | re.S)
             if word in block
         )
-        for name, word in (("README.md", "class Counter("), (page, "def sim_workload("))
+        for name, word in (("README.md", "class Counter("), ("docs/guide/testing.md", "def sim_workload("))
     )
-    (tmp_path / "counter_of_the_pages.py").write_text(f"{counter}\n{workload}")
+    (tmp_path / "counter_of_the_pages.py").write_text(f"{workload}\n{counter}")
     done = replog("sim", "--state-machine", "counter_of_the_pages:Counter", "--seeds", 7, "--steps", 500, "--jobs", 1)
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.out
     assert re.search(r"^of them failed in the state machine +0$", done.out, re.M)

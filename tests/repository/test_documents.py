@@ -13,21 +13,7 @@ from tests.verification.mutants.catalogue import MUTANTS
 from .imports import ROOT, files
 from .test_layers import LAYERS
 
-PAGES = ("CONTRIBUTING.md", "docs/reference/glossary.md")
-FILE = re.compile(r"`((?:replog|tests|bench|shop_sm|docs)/[\w/.]+)(?:::(\w+))?`")
-LINK = re.compile(r"\]\(([\w/.]+)\)")
 PITFALL = re.compile(r"^\| (\d+) \|(.*)\|$", re.MULTILINE)
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_files_and_tests_that_a_page_names_are_there(page: str) -> None:
-    """Whoever follows a page finds what it speaks of."""
-    text = (ROOT / page).read_text()
-    for name, test in FILE.findall(text):
-        assert (ROOT / name).exists(), name
-        assert not test or f"def {test}(" in (ROOT / name).read_text(), (name, test)
-    for target in LINK.findall(text):
-        assert ((ROOT / page).parent / target).exists(), target
 
 
 def test_every_pitfall_is_caught_by_what_is_there() -> None:

@@ -44,9 +44,9 @@ def test_a_wide_screen_shows_everything() -> None:
     assert drawn(render_cluster(report, width=115), 115) == WIDE
 
 
-def test_the_first_page_shows_the_table_as_it_is() -> None:
+def test_the_monitoring_page_shows_the_table_as_it_is() -> None:
     """Whoever compares finds the same columns."""
-    page = (Path(__file__).parents[4] / "README.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/operate/monitoring.md").read_text()
     shown_there = next(line for line in page.splitlines() if line.startswith("NODE  ROLE"))
     assert re.split(r"\s{2,}", shown_there) == [column.heading for column in COLUMNS]
 

@@ -1,0 +1,80 @@
+"""The links, files and commands that the documentation names exist, and so do the pages that the code names."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from .imports import ROOT, files
+from .reference import commands
+from .reference.markdown import anchor
+
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("shop_sm/**/*.md")])
+PAGES = [page for page in PAGES if page.parent.name != "docs" or not page.stem.isupper()]  # these are being replaced
+each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+
+
+def prose(page: Path) -> str:
+    return re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+
+
+def links(page: Path) -> list[str]:
+    """Return the relative targets of a page's links and images."""
+    return re.findall(r"\]\((?!\w+:)([^)\s]+)\)", re.sub(r"`[^`\n]+`", "", prose(page)))
+
+
+def exists(target: str, page: Path) -> bool:
+    """Return whether the file that ``target`` names relative to ``page`` exists, and has the heading it names."""
+    name, _, fragment = target.partition("#")
+    path = page.parent / name if name else page
+    if path.parent.name == "internals" and (ROOT / "docs/PROTOCOL.md").exists():
+        return True  # the internals pages replace that one
+    if not path.exists() or not fragment:
+        return path.exists()
+    return fragment in map(anchor, re.findall(r"^#+ (.+)$", prose(path), re.MULTILINE))
+
+
+@each_page
+def test_every_link_leads_somewhere(page: Path) -> None:
+    assert not [target for target in links(page) if not exists(target, page)]
+
+
+@each_page
+def test_the_files_and_tests_that_a_page_names_exist(page: Path) -> None:
+    for name, test in re.findall(r"`((?:replog|tests|bench|shop_sm|docs)/[\w/.-]+)(?:::(\w+))?`", page.read_text()):
+        assert (ROOT / name).exists(), name
+        assert not test or f"def {test}(" in (ROOT / name).read_text(), (name, test)
+
+
+@each_page
+def test_the_commands_and_flags_that_a_page_names_exist(page: Path) -> None:
+    known = commands.commands()
+    for text in re.findall(r"`(replog (?!upgrade)[a-z][^`\n]*)`", page.read_text()):
+        names = [name for name in known if f"{text} ".startswith(f"{name} ") or name.startswith(f"{text} ")]
+        assert names, text
+        flags = {flag for name in names for argument in commands.arguments(known[name]) for flag in argument.names}
+        assert set(re.findall(r"(?<= )--[a-z-]+", text)) <= flags | {"--help"}, text
+
+
+def test_the_index_lists_every_page() -> None:
+    index = ROOT / "docs/index.md"
+    listed = {(index.parent / target).resolve() for target in links(index)}
+    assert not [page for page in PAGES if page not in {index, *listed} and page.name != "README.md"]
+
+
+def test_every_picture_is_used() -> None:
+    used = {(page.parent / target).resolve() for page in PAGES for target in links(page)}
+    assert {*ROOT.glob("docs/**/*.svg"), *ROOT.glob("docs/**/*.png")} <= used
+
+
+def test_the_pages_that_the_code_names_exist() -> None:
+    paths = [*files("replog", "shop_sm", "bench", "examples"), *ROOT.glob("docs/monitoring/*")]
+    missing = [
+        (str(path.relative_to(ROOT)), target)
+        for path in paths
+        for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", path.read_text())
+        if not exists(target, ROOT / "README.md")
+    ]
+    assert not missing

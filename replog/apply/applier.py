@@ -14,7 +14,7 @@ addresses or vary between library versions. Queries never see a partly applied s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from contextvars import Context
 from typing import Any, TypeVar
@@ -22,16 +22,19 @@ from typing import Any, TypeVar
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
+from replog.paxos.messages import CommandResult, DigestChain
 from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
 from replog.process.logger import Logger
 from replog.state_machine import StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
+from .command_history import CommandHistory, WriteRecorder
 from .digest import RunningDigest
 from .executor import CommandLoop, Outcome, SlotRun
 from .first_release import SWITCH_KEY, FirstReleaseReplay
 from .fixed_stack import is_raising_warnings, warnings_never_raised
+from .ledger import CodeState, Ledger, Refutation
 from .limits import OFFSET_BITS
 from .metadata import (
     SESSION_PREFIX,
@@ -56,6 +59,7 @@ from .submissions import (
     ControlEntry,
     MalformedSubmission,
     SessionSettings,
+    VerificationEntry,
     VersionEntry,
     decode_submission,
 )
@@ -104,6 +108,7 @@ class Applier:
 
     Args:
         founding_version: The cluster version at which this node founds a cluster whose log is empty.
+        code: The fingerprint of the machine's code. Without one, every result counts as verified.
 
     Raises:
         UnsupportedVersion: The state machine lacks the version that is in force in the stored state.
@@ -118,6 +123,7 @@ class Applier:
         node_log: Any = log,
         tracebacks: TracebackLog | None = None,
         founding_version: int = BASE_CLUSTER_VERSION,
+        code: str = "",
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
         self._tracebacks = tracebacks
@@ -149,6 +155,14 @@ class Applier:
         self._pace = Pace()
         self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
         self._outcomes: list[Outcome] = []
+        self.code = code
+        self._ledger, self._history = Ledger(store, code), CommandHistory()
+        self.verified_through = self.applied_through
+        """The last slot whose results may leave this node, unless the state is refuted (see ``ledger``)."""
+        self.code_state: CodeState | None = self._ledger.state
+        """The code in force, the guard and the newest certificate; None before cluster version 10."""
+        self.refutation: Refutation | None = None
+        """The certificate that this state contradicts, if any. Such a state must not be revealed or flushed."""
         self._gate = VersionGate(machine, store, self._loop, meta.apply_version, founding_version)
         if self.log_time_ms and not self.is_bare:
             self._gate.check(Slot(self.applied_through + 1), self.versions)
@@ -246,8 +260,10 @@ class Applier:
         """
         decoded = self._decode(slot, value)
         run = SlotRun(slot, self._digest)
+        is_first, ledger, recorder = not self.log_time_ms, self._ledger, None
         if isinstance(decoded, Batch):
-            is_first = not self.log_time_ms
+            if ledger.is_checking:
+                recorder = self._loop.writer = WriteRecorder(self._store, run)
             if not self._gate.is_supported:
                 self._gate.check_batch(slot, decoded.submissions, is_first=is_first)
             if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
@@ -305,12 +321,24 @@ class Applier:
                 raise loop.state.failure  # even if the command caught it: the replies depend on a failed read
         elif isinstance(decoded, Membership):
             self.membership = follow(self._store, self.membership, decoded)
+        if recorder is not None:
+            self._loop.writer = self._store
+            self._history.add(run, recorder)
         digest = self._digest.close(slot)
         if self._first_release.is_active:
             yield from self._first_release.end_slot(run)
             self._checkpoint = (slot if self.digest and not self.is_bare else BEFORE_LOG, self.digest)
         elif slot % self._sessions.options.digest_interval_slots == 0 and not self.is_bare:
             self._checkpoint = (slot, digest)
+        if self.is_bare or (ledger.state is None and self.versions.cluster < CLUSTER_VERSION_10):
+            self.verified_through = slot
+        else:
+            verified = ledger.end_slot(slot, self.digest, is_effective=self._digest.was_effective, is_first=is_first)
+            if ledger.refutation is None:
+                self.verified_through = verified
+            if ledger.state is not self.code_state and recorder is None:
+                self._history.clear()
+            self.code_state, self.refutation = ledger.state, ledger.refutation
         self.applied_through = slot
         self._outcomes = run.outcomes
 
@@ -320,6 +348,8 @@ class Applier:
             self.submissions_malformed += 1  # as release 0.1 does
             return
         match entry:
+            case _ if isinstance(entry, VerificationEntry):
+                self._ledger.entries.append(entry)
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
@@ -408,6 +438,7 @@ class Applier:
     def is_open(self, session: int, key: bytes) -> bool | None:
         """Return whether the session is open, or None if this replica has not applied the slot that opens it."""
         is_known = not self.is_bare and session >> OFFSET_BITS <= self.applied_through
+        is_known = is_known and self.verified_through == self.applied_through and self.refutation is None
         return self._sessions.find(session, key) is not None if is_known else None
 
     @property
@@ -417,6 +448,29 @@ class Applier:
     @property
     def sessions_expired(self) -> int:
         return self._sessions.expired
+
+    # --- verification ---
+
+    @property
+    def is_refuted(self) -> bool:
+        """Whether this state contradicts a certificate, so that none of its results may be revealed."""
+        return self.refutation is not None
+
+    def digest_chain(self, slots: Iterable[Slot]) -> DigestChain:
+        """Return the uncertified digests for a comparison, including those after ``slots`` if they are known."""
+        return self._ledger.chain(slots)
+
+    def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
+        """Return a hash of each command's reply and writes, for the recorded slots of a range."""
+        return self._history.hashes(first, last)
+
+    def first_difference(self, hashes: Mapping[Slot, bytes]) -> CommandResult | None:
+        """Return this node's verified result for the first command that differs from a peer's ``command_hashes``."""
+        return self._history.first_difference(hashes, self.verified_through)
+
+    def command_result(self, slot: Slot, offset: int) -> CommandResult | None:
+        """Return the hashed result of a recorded command."""
+        return self._history.result(slot, offset)
 
     # --- flush ---
 
@@ -450,6 +504,7 @@ class Applier:
         if self.is_bare:
             self._store.put_record(BARE_KEY, b"1")
         self._session_handler.write_settings()
+        self._ledger.write(self._store)
         version = self._gate.local.prepared
         write_meta(self._store, Meta(self.applied_through, self.log_time_ms, self.digest, *self._checkpoint, version))
         self._is_flushing, self._has_unflushed_metadata = (

@@ -55,6 +55,8 @@ class RunningDigest:
         self.large_bytes = 0
         """The total size of the large values in ``writes``."""
         self._outcomes: list[tuple[Any, ...]] = []
+        self.was_effective = False
+        """Whether the last finished slot had any write or outcome."""
 
     def tell(
         self, key: bytes, message: Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
@@ -102,6 +104,7 @@ class RunningDigest:
 
     def close(self, slot: Slot) -> bytes:
         """Finish ``slot`` and return the digest after it."""
+        self.was_effective = bool(self._outcomes or self.writes) or self._folded is not self.value
         encoded = bytearray()
         _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), encoded)
         self.value = self._folded = xxhash.xxh3_128_digest(self._folded + encoded)

@@ -17,7 +17,7 @@ import gc
 from collections.abc import Callable, Generator
 from contextvars import Context
 from sys import getrefcount
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol
 
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
@@ -45,6 +45,12 @@ _forget_frames: Final = BaseException.with_traceback
 _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 Outcome = tuple[bytes, Told, int]
 """A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
+
+
+class Writer(Protocol):
+    """The part of a ``StateStore`` that commands write to."""
+
+    def write(self, changes: dict[bytes, bytes | None], /) -> None: ...
 
 
 class SlotRun:
@@ -138,7 +144,8 @@ class CommandLoop:
         """Replaces the state machine's ``apply`` during ``run_without_session``."""
         self.machine_version = 1
         """The state machine version in force, which each command receives."""
-        self._store = store
+        self.writer: Writer = store
+        """Receives each command's writes. It is the store, or a recorder in front of it."""
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
         self._is_state_leaked = False
@@ -179,7 +186,7 @@ class CommandLoop:
         """
         apply, state, staged = self._function or self._machine.apply, self.state, self.state.staged
         version = self.machine_version
-        store, digest, writes = self._store, self._digest, self._digest.writes
+        store, digest, writes = self.writer, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
         replies, weight = run.replies, run.weight
         context, first_offset, held = self._context, offset, getrefcount(self.state)

@@ -23,6 +23,7 @@ import attrs
 import msgspec
 from msgspec import Meta
 
+from replog.paxos.values import Batch, MalformedValue, decode_value
 from replog.state_machine import VERSION_MAX
 
 from .limits import KEY_BYTES, NUMBER_MAX, SUBMISSION_COMMANDS_MAX
@@ -148,8 +149,40 @@ class MigrateStep(ControlEntry, frozen=True, tag=8):
     step: Number
 
 
+Code = Annotated[str, Meta(max_length=80)]
+Digest = Annotated[bytes, Meta(max_length=64)]
+
+
+class Guard(ControlEntry, frozen=True, tag=12):
+    """Makes results wait for a certificate, from this slot on."""
+
+
+class CodeInForce(ControlEntry, frozen=True, tag=13):
+    """Names the code fingerprint that the following slots are written for, and whether they stay guarded."""
+
+    code: Code
+    is_guarded: bool
+
+
+class Certificate(ControlEntry, frozen=True, tag=14):
+    """Fixes the state digest after an earlier slot, and so all results up to that slot.
+
+    Attributes:
+        previous_digest: The digest of the certificate that this one extends. It is void unless that is the newest.
+        code: The fingerprint of the nodes that computed the digest; empty if they had several.
+        basis: A ``ledger.Basis``.
+    """
+
+    previous_digest: Digest
+    slot: Number
+    digest: Annotated[bytes, Meta(min_length=1, max_length=64)]
+    code: Code
+    basis: Annotated[int, Meta(ge=0, le=2)]
+
+
+VerificationEntry = Guard | CodeInForce | Certificate
 VersionEntry = FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep
-Control = VersionEntry
+Control = VersionEntry | VerificationEntry
 """Every kind of ``ControlEntry``."""
 
 ClientSubmission = Commands | OpenSession | CloseSession
@@ -188,6 +221,19 @@ def decode_submission(data: bytes) -> LoggedSubmission:
         return _submission_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise MalformedSubmission(str(error)) from error
+
+
+_VERIFICATION_STARTS = tuple(map(first_bytes_of, get_args(VerificationEntry)))
+_VERIFICATION_BATCH_BYTES_MAX: Final = 512
+
+
+def holds_only_verification(value: bytes) -> bool:
+    """Return whether a slot's value is a small batch of certificates and guard entries, without any command."""
+    try:
+        batch = decode_value(value) if len(value) <= _VERIFICATION_BATCH_BYTES_MAX else None
+    except MalformedValue:
+        return False
+    return isinstance(batch, Batch) and all(data.startswith(_VERIFICATION_STARTS) for data in batch.submissions)
 
 
 def session_of(submission: Submission) -> int:

@@ -44,6 +44,7 @@ from .event_log import EventMemory, SteadyLog
 from .interface.events import (
     Event,
     HandOver,
+    PrepareToStop,
     SlotAwaited,
     StopApplying,
 )
@@ -254,15 +255,19 @@ class Node:
             self.fail(unwrapped(error))
 
     async def _shut_down(self) -> None:
-        """Transfer leadership to redirect clients, then flush the state so that a restart replays nothing."""
+        """Certify the last slots, transfer leadership, and flush the state so that a restart replays nothing."""
         driver = self.driver
+        self.put(PrepareToStop())
+        with trio.move_on_after(self.config.node.stop_timeout_s / 4):
+            while not driver.verifier.is_ready_to_stop:  # noqa: ASYNC110
+                await trio.sleep(_SHUTDOWN_POLL_S)
         if driver.replica.is_leading:
             self.put(HandOver())
             with trio.move_on_after(self.config.node.stop_timeout_s / 4):
                 while driver.replica.leader in (None, self.node) and driver.peer_sender.voters_connected:  # noqa: ASYNC110
                     await trio.sleep(_SHUTDOWN_POLL_S)
         self.put(StopApplying())
-        while driver.is_due or not (driver.jobs.is_durable or self.is_full()):  # noqa: ASYNC110 - not worth an event
+        while driver.is_due or not (driver.jobs.is_done_flushing or self.is_full()):  # noqa: ASYNC110
             await trio.sleep(_SHUTDOWN_POLL_S)
         self.log.info("stopped", applied_through=driver.applied_through)
 

@@ -140,6 +140,17 @@ class NodeOptions:
     """The rate limit for request bytes per second, applied like ``tenant_commands_per_s_max``; 0 means no limit."""
     idle_timeout_s: float = attrs.field(default=600.0, validator=gt(0.0))
     """A client that has sent nothing for this long is disconnected."""
+    verify_always: bool = False
+    """Whether replies always wait until a quorum has computed the same result, and not only while nodes run different
+    code. This also protects against nondeterminism and faulty memory, and about doubles the latency. It applies to the
+    whole cluster if any running voter sets it.
+    """
+    verify_wait_s: float = attrs.field(default=5.0, validator=gt(0.0))
+    """How long a leader waits for a node that can verify results, before it goes on without that node."""
+    verify_backoff_s_max: float = attrs.field(default=60.0, validator=ge(0.0))
+    """The longest pause before a node whose code keeps computing other results than the cluster fetches its next
+    snapshot.
+    """
     leader_priority: int = attrs.field(default=0, validator=ge(0))
     """This node's preference as the leader. Leadership moves to the healthy voter with the highest
     priority. A node with a lower priority still leads while no such voter is available.

@@ -11,8 +11,12 @@ from .messages import (
     Accepted,
     AcceptedSlot,
     BelowFloor,
+    CompareReply,
+    CompareRequest,
     Confirm,
     Confirmed,
+    DigestReport,
+    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -81,6 +85,15 @@ def _body(message: Message) -> str:
             return f"request {message.request}"
         case ReadIndexReply():
             return f"request {message.request}: {message.ballot} slot {message.slot}"
+        case DigestRequest():
+            urgent = ", urgent" if message.is_urgent else ""
+            return f"{message.ballot} number {message.number}, chosen through {message.chosen_through}{urgent}"
+        case DigestReport():
+            return _digest_report(message)
+        case CompareRequest():
+            return f"slots {min(message.hashes, default=0)}..{max(message.hashes, default=0)}"
+        case CompareReply():
+            return f"code {message.code}: slot {message.result.slot} command {message.result.offset}"
         case _:
             assert_never(message)
 
@@ -94,6 +107,16 @@ def _reply(message: HeartbeatReply) -> str:
     words += ["abstaining"] if message.is_abstaining else []
     words += [f"priority {message.priority}"] if message.priority else []
     return f"{', '.join(words)}, chosen through {message.chosen_through}, accepted through {message.accepted_through}"
+
+
+def _digest_report(message: DigestReport) -> str:
+    chain = message.chain
+    text = f"{message.ballot} number {message.request}, code {message.code}, applied through {message.applied_through}"
+    if chain is None:
+        return f"{text}, no usable state"
+    newest = max(chain.digests, default=None)
+    digest = "" if newest is None else f", digest {chain.digests[newest].hex()[:8]} at slot {newest}"
+    return f"{text}, trusted through {chain.trusted_through}{digest}"
 
 
 def _slots(records: tuple[AcceptedSlot, ...]) -> str:

@@ -8,7 +8,7 @@ in.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 
@@ -226,6 +226,93 @@ class ReadIndexReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     slot: Slot
 
 
+Code = Annotated[str, msgspec.Meta(max_length=80)]
+"""A code fingerprint (see ``apply.fingerprint``)."""
+CHAIN_DIGESTS_MAX: Final = 1024
+COMMAND_HASH_BYTES: Final = 8
+COMPARED_COMMANDS_MAX: Final = 32_768
+COMPARED_WRITES_MAX: Final = 1024
+
+
+class DigestChain(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Some of a node's state digests, from its newest certificate on.
+
+    Attributes:
+        base: The digest of the newest certificate that the node has applied and matched.
+        trusted_through: Up to here, the node ran no uncertified, unguarded slot with other code than was in force.
+        unguarded_through: The last unguarded slot that had an effect.
+        digests: The digest after each of some slots that had an effect.
+    """
+
+    base: Name
+    trusted_through: Slot
+    unguarded_through: Slot
+    digests: Annotated[dict[Slot, Name], msgspec.Meta(max_length=CHAIN_DIGESTS_MAX)]
+
+
+class DigestRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=80):
+    """The leader asks for a ``DigestReport``, to be sent once the receiver has applied ``chosen_through``.
+
+    Attributes:
+        number: Counts the requests of ``ballot``.
+        chosen_through: The leader's commit position, valid for this ballot only (P6).
+        is_urgent: Whether a reply to a client may be waiting, so that the receiver must not delay applying.
+        code_in_force: The fingerprint in force at the leader's applied slot.
+    """
+
+    ballot: Ballot
+    number: Count
+    chosen_through: Slot
+    is_urgent: bool
+    code_in_force: Code
+
+
+class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=81):
+    """A member's code and digests, in reply to the ``DigestRequest`` with number ``request``.
+
+    Attributes:
+        wants_guard: Whether the member is configured to guard replies permanently.
+        chain: None if the member is a witness or its state is refuted.
+    """
+
+    ballot: Ballot
+    request: Count
+    code: Code
+    wants_guard: bool
+    applied_through: Slot
+    chain: DigestChain | None
+
+
+class CompareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=82):
+    """A node whose state is refuted asks which command differs. ``hashes`` has one hash per command of each slot."""
+
+    hashes: Annotated[dict[Slot, bytes], msgspec.Meta(max_length=COMPARED_COMMANDS_MAX)]
+
+
+class CommandResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The hashed result of the command at ``offset`` in ``slot``.
+
+    Attributes:
+        reply: The hash of the reply; empty if the command failed.
+        writes: The hash of the value written to each key; empty for a deletion.
+    """
+
+    slot: Slot
+    offset: Count
+    reply: Name
+    writes: Annotated[dict[bytes, Name], msgspec.Meta(max_length=COMPARED_WRITES_MAX)]
+
+
+class CompareReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=83):
+    """The sender's verified result for the first command that differs. A node that finds none sends no reply."""
+
+    code: Code
+    result: CommandResult
+
+
+VerificationMessage = DigestRequest | DigestReport | CompareRequest | CompareReply
+"""The messages of verified replies. The core passes them on to ``Replica.verification_listener``."""
+
 Message = (
     Heartbeat
     | HeartbeatReply
@@ -245,6 +332,7 @@ Message = (
     | Removed
     | ReadIndexRequest
     | ReadIndexReply
+    | VerificationMessage
 )
 
 

@@ -31,8 +31,12 @@ from .messages import (
     Accepted,
     AcceptedSlot,
     BelowFloor,
+    CompareReply,
+    CompareRequest,
     Confirm,
     Confirmed,
+    DigestReport,
+    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -47,6 +51,7 @@ from .messages import (
     Removed,
     SnapshotChunk,
     TransferLeadership,
+    VerificationMessage,
 )
 from .options import PaxosOptions
 from .reconfiguration.change import MembershipChange
@@ -143,6 +148,8 @@ class Replica:
             catch_up=self._catch_up,
             leadership=self._leadership,
         )
+        self.verification_listener: Callable[[NodeId, VerificationMessage], None] = lambda _sender, _message: None
+        """Receives the members' messages about verified replies, which the driver handles."""
         self._now_s, self._time_ms = now_s, time_ms
         self._is_checked = options.are_invariants_checked
         self._has_input = False
@@ -198,6 +205,11 @@ class Replica:
                 self._on_heartbeat(self._peers[sender], message)
             case HeartbeatReply():
                 self._on_heartbeat_reply(self._peers[sender], message)
+            case DigestRequest():
+                self._on_leader_message(self._peers[sender], message.ballot, message.chosen_through)
+                self.verification_listener(sender, message)
+            case DigestReport() | CompareRequest() | CompareReply():
+                self.verification_listener(sender, message)
             case Prepare():
                 self._on_prepare(sender, message)
             case Promise():
@@ -379,6 +391,23 @@ class Replica:
         self._local_state.on_installing(BEFORE_LOG)
         self._catch_up.on_chunk_stored(snapshot, position, self._now_s)
 
+    def discard_state(self, needed_through: Slot) -> None:
+        """Stop leading until a snapshot that includes slot ``needed_through`` has replaced the state.
+
+        The node keeps voting. Call ``fetch_snapshot`` to start the transfer.
+        """
+        self._local_state.on_state_discarded(needed_through)
+        self._leadership.hand_over(None)
+        self._leadership.step_down("its state must be replaced by a snapshot")
+
+    def fetch_snapshot(self) -> None:
+        """Start looking for the snapshot that ``discard_state`` asked for."""
+        self._catch_up.wants_snapshot = self._local_state.snapshot_needed_through > BEFORE_LOG
+
+    def avoid_leading(self, *, is_avoided: bool) -> None:
+        """Set whether this node leads only if no other voter can."""
+        self._fitness.is_outvoted = is_avoided
+
     def on_state_replaced(self) -> None:
         """Record that a snapshot has replaced the state. The log below the snapshot is not compacted yet."""
         self._divergence.on_state_replaced()
@@ -390,6 +419,7 @@ class Replica:
         """
         before, applied_before = self._local_state.chosen_through, self._local_state.applied_through
         self._local_state.on_installed(applied_through)
+        self._catch_up.wants_snapshot = False
         self._fitness.on_applied(has_progressed=self._local_state.applied_through != applied_before)
         if self._local_state.chosen_through > before:
             self._learner.on_installed()
@@ -513,6 +543,10 @@ class Replica:
         """Queue a client's encoded commands for the log, or return why they are refused and will not be applied."""
         return self._waiting.submit(submission, frees_room=frees_room)
 
+    def end_batch_delay(self) -> None:
+        """Propose the queued submissions without waiting for more to arrive."""
+        self._waiting.is_urgent = bool(self._waiting.queue)
+
     def read(self, read_id: int) -> Refusal | None:
         """Start a linearizable read. A later ``Effects.reads`` or ``Effects.reads_refused`` reports the result."""
         if not self._proposer.is_leading or self._proposer.is_stopped:  # M5
@@ -525,7 +559,8 @@ class Replica:
         A witness refuses, and so does a node that is too far behind to answer soon.
         """
         lag_slots = self._catch_up.goal - self._local_state.applied_through
-        if self._local_state.is_witness or lag_slots > self.options.accept_ahead_slots_max:
+        has_no_state = self._local_state.is_witness or self._local_state.snapshot_needed_through
+        if has_no_state or lag_slots > self.options.accept_ahead_slots_max:
             return Refusal.NOT_LEADER
         return self._follower_reads.read(read_id)
 
@@ -626,6 +661,11 @@ class Replica:
         """The peers that recently sent a heartbeat, a reply or part of a large message. For status reports only."""
         since = max(0, self._election.round - self.options.election_rounds)
         return frozenset(peer.node for peer in self._peers.values() if peer.is_heard(since=since))
+
+    @property
+    def peers_connected(self) -> frozenset[NodeId]:
+        """The peers that have answered a heartbeat since their connection opened."""
+        return frozenset(peer.node for peer in self._peers.values() if peer.reply is not None)
 
     @property
     def is_quorum_heard(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.apply.applier import Applier
 from replog.apply.metadata import Restored
 from replog.node.interface.address_book import AddressBook
-from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.replica import Replica
 
 
@@ -21,6 +21,12 @@ class NodePosition:
     @property
     def applied_through(self) -> Slot:
         return self.applier.applied_through
+
+    @property
+    def verified_through(self) -> Slot:
+        """The last slot whose results may leave this node. It is ``BEFORE_LOG`` while the state is refuted."""
+        applier = self.applier
+        return applier.verified_through if applier.refutation is None else BEFORE_LOG
 
     @property
     def genesis(self) -> bytes:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 import attrs
 
@@ -27,6 +28,8 @@ ANSWERS_BYTES_MAX = 4 * 2**20
 ANSWERS_A_TURN_BYTES = 8 * 2**20
 """The limit on answers produced in one driver iteration, before they are sent or counted against ``net.memory_budget``.
 """
+UNVERIFIED_BYTES_MAX = 8 * 2**20
+"""The limit on answers that wait for a certificate. Further queries run once those have been sent."""
 _REQUEST_BYTES = 64
 """The approximate memory overhead of one request."""
 _REQUEST_COST = 100
@@ -54,6 +57,18 @@ class _PendingRead:
     @property
     def cost(self) -> int:
         return self.weight_bytes + _REQUEST_COST * max(1, len(self.message.requests) - self.answered)
+
+
+class _UnverifiedAnswers(NamedTuple):
+    """Answers that were computed from a state which is not verified yet."""
+
+    link: ClientLink
+    message: QueryAnswers
+    size_bytes: int
+
+    @property
+    def weight_bytes(self) -> int:
+        return self.size_bytes + _REQUEST_BYTES * (1 + len(self.message.answers))
 
 
 class ClientReads:
@@ -91,6 +106,8 @@ class ClientReads:
         they take no time from other clients.
         """
         self._answer_bytes: dict[ClientLink, int] = {}
+        self._unverified: deque[_UnverifiedAnswers] = deque()
+        self._unverified_bytes = 0
         self._next_id = 0
         self.confirming_us = Histogram()
         """The histogram of the time that a quorum took to confirm leadership, per ``Query`` message."""
@@ -103,7 +120,7 @@ class ClientReads:
     def are_ready(self) -> bool:
         """Return whether any confirmed or stale read has buffer space on its connection for the answer."""
         if self._due.count or self._waiting:
-            return True
+            return self._unverified_bytes < UNVERIFIED_BYTES_MAX
         return max(map(self._free_bytes, self._held)) > 0 if self._held else False
 
     def begin(self, caller: Caller, message: Query, now_s: float) -> int:
@@ -139,6 +156,26 @@ class ClientReads:
         for ready in waiting:
             for read_id in ready.read_ids:
                 self.refuse(read_id, Refusal.NOT_LEADER)
+
+    def release_verified(self) -> None:
+        """Send the answers that were waiting for a certificate and now have one."""
+        unverified, verified_through = self._unverified, self._position.verified_through
+        while unverified and unverified[0].message.applied_through <= verified_through:
+            answers = unverified.popleft()
+            self._unverified_bytes -= answers.weight_bytes
+            self._send(*answers)
+
+    def refuse_unverified(self) -> None:
+        """Reject the reads whose answers wait for a certificate, because their state is refuted or replaced."""
+        unverified, self._unverified, self._unverified_bytes = self._unverified, deque(), 0
+        for link, message, _ in unverified:
+            self._send_elsewhere(link, message.first_id, len(message.answers))
+
+    def _send_elsewhere(self, link: ClientLink, first_id: int, count: int) -> None:
+        """Tell a client to repeat its reads at the leader."""
+        reason = "this node's state is being replaced by a snapshot"
+        self._send(link, QueryRefused(first_id, count, Refusal.NOT_LEADER.value, reason), 0)
+        self._redirect(link)
 
     def on_confirmed(self, reads: Iterable[ReadReady], now_s: float) -> None:
         for ready in reads:
@@ -232,6 +269,10 @@ class ClientReads:
         iteration runs out of time. A message without requests is answered with the applied position only.
         """
         link, message, first = read.caller.link, read.message, read.answered
+        if self._position.applier.refutation is not None:
+            read.answered = len(message.requests)
+            self._send_elsewhere(link, message.first_id + first, read.answered - first)
+            return 0
         free_bytes = self._free_bytes(link)
         answers: list[bytes] = []
         failed: list[int] = []
@@ -251,5 +292,9 @@ class ClientReads:
         self._answer_bytes[link] = ANSWERS_BYTES_MAX - link.unsent_bytes - free_bytes
         response = QueryAnswers(message.first_id + first, self._position.applied_through, answers, failed)
         answered_bytes = sum(map(len, answers))
-        self._send(link, response, answered_bytes)
+        if response.applied_through <= self._position.verified_through:
+            self._send(link, response, answered_bytes)
+        else:
+            self._unverified.append(_UnverifiedAnswers(link, response, answered_bytes))
+            self._unverified_bytes += self._unverified[-1].weight_bytes
         return answered_bytes

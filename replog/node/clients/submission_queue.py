@@ -52,6 +52,7 @@ class SubmissionQueue:
         self, replica: Replica, quota: MemoryQuota, submit: SubmitToCore, is_founding: Callable[[], bool] = bool
     ) -> None:
         self._is_founding = is_founding
+        self._is_paused = False
         self._replica = replica
         self._quota = quota
         self._submit = submit
@@ -61,6 +62,12 @@ class SubmissionQueue:
         """The cost that the current round may still spend."""
         self._held_since_s: float | None = None
         """The time since which submissions have been waiting for the core to become free."""
+
+    def pause(self, is_paused: bool) -> None:
+        """Hold all submissions back, or stop doing so. The leader pauses while too many results await a certificate."""
+        self._is_paused = is_paused
+        if is_paused:
+            self._left = 0
 
     def put(self, caller: Caller, message: Submit, submission: Submission, count: int) -> None:
         """Pass a submission of ``count`` commands to the Paxos core, or queue it if the core has enough work.
@@ -85,6 +92,8 @@ class SubmissionQueue:
             return replica.role is Role.FOLLOWING
         if not replica.is_leading:
             return True
+        if self._is_paused:
+            return False
         applied_through = replica.local_state.applied_through
         return not replica.submissions_waiting and applied_through + _UNAPPLIED_SLOTS_MAX >= replica.chosen_through
 

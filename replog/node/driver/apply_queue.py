@@ -1,7 +1,8 @@
 """Feed chosen slots to the ``Applier``, within a memory bound and the time budget of each driver iteration.
 
 Slots are applied in order, exactly once (P7), and only after the Paxos core has handed them over for applying. Applying
-stops at a corrupt slot, and no slot starts while a snapshot is being installed.
+stops at a corrupt slot and at a certificate that refutes the state, and no slot starts while a snapshot is being
+installed.
 """
 
 from __future__ import annotations
@@ -135,6 +136,7 @@ class ApplyQueue:
         self._is_stopped = False
         self.is_awaited = False
         """Whether the embedding program is waiting to read the state. If so, no new slot starts until it has read."""
+        self._urgent_through = BEFORE_LOG
         self.is_first = False
         """Whether this turn applies slots before it handles events."""
         self._is_late = self._has_begun = False
@@ -188,6 +190,10 @@ class ApplyQueue:
         self.is_awaited = self.applier.is_inside_slot
         self._delay.end()
 
+    def hurry(self, through: Slot) -> None:
+        """Apply the slots up to ``through`` without delay, because the leader waits for their digest."""
+        self._urgent_through = through
+
     def stop(self) -> None:
         """Prepare for shutdown: apply the chosen slots that were being held for batching, but no later ones."""
         self._is_stopped = True
@@ -196,7 +202,10 @@ class ApplyQueue:
     def tell(self) -> None:
         """Report the state machine's progress to the Paxos core."""
         applier = self.applier
-        self._replica.on_applied(applier.applied_through, *applier.checkpoint(), applier.log_time_ms)
+        slot, digest = applier.checkpoint()
+        if slot > applier.verified_through:
+            slot, digest = BEFORE_LOG, b""  # different code may explain a difference there
+        self._replica.on_applied(applier.applied_through, slot, digest, applier.log_time_ms)
 
     def apply(
         self,
@@ -217,7 +226,10 @@ class ApplyQueue:
             self.is_awaited or jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
         ):
             return False
-        if not was_late and self._delay.goes_on(self._released_bytes, self._now_s):
+        if self.applier.refutation is not None:
+            return False
+        is_urgent = was_late or self.applier.applied_through < self._urgent_through
+        if not is_urgent and self._delay.goes_on(self._released_bytes, self._now_s):
             self.deadline_s = self._delay.deadline_s
             return False
         is_more = self._apply(jobs, read_log, on_outcomes, is_over)
@@ -253,6 +265,8 @@ class ApplyQueue:
             jobs.set_aside()  # on a busy node every turn may end mid-slot, where no flush can start
             if self.is_awaited or self._are_reads_ready():
                 return True  # reads cannot be answered mid-slot either
+        if applier.refutation is not None:
+            return False
         if applier.applied_through >= goal or jobs.is_installing:
             return False
         if self._standing.is_witness and not applier.is_bare:
@@ -267,6 +281,8 @@ class ApplyQueue:
             applier.begin(record.slot, record.value)
             if not self._finish(on_outcomes, is_over):
                 return True
+            if applier.refutation is not None:
+                return False
             if applier.applied_through < last and is_over():
                 break
         return applier.applied_through < goal and not jobs.is_behind()

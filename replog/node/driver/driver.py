@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any
 
 from replog.apply.applier import Applier
-from replog.errors import Damaged, MemberRemoved, StateDiverged
+from replog.errors import Damaged, MemberRemoved
 from replog.node.clients.position import NodePosition
 from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
@@ -47,6 +47,7 @@ from replog.node.interface.events import (
     PeerMessages,
     PeerOpened,
     PeerProfileChanged,
+    PrepareToStop,
     RefusedByPeer,
     Remembered,
     SlotAwaited,
@@ -59,6 +60,7 @@ from replog.node.interface.events import (
 from replog.node.interface.ports import Ports
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
+from replog.node.verification.verifier import Verifier, divergence_error
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
@@ -121,13 +123,7 @@ def on_notice(
                 "members continue without it."
             )
         case NoticeKind.STATE_DIVERGED:
-            raise StateDiverged(
-                f"this replica's state differs from the others' at slot {notice.facts['slot']} (digest "
-                f"{notice.facts['digest']}, theirs {notice.facts['other']}). Possible causes: the state machine is not "
-                "deterministic; its code, a library, the Python version or a [sessions] setting differs between "
-                "nodes; a command needed more memory than some nodes have; this node's stored state is corrupt; or "
-                "disks were rolled back to an earlier snapshot."
-            )
+            raise divergence_error(notice.facts["slot"], notice.facts["digest"], notice.facts["other"])
 
 
 APPLY_BYTES = 2**20
@@ -203,7 +199,18 @@ class Driver:
             quota,
             self.upgrades,
         )
-        self.times: SlotTimes = SlotTimes(replica, self.position, self.clients, self.dispatcher.is_awaited, stopwatch)
+        self.times: SlotTimes = SlotTimes(replica, self.clients, self.dispatcher.is_awaited, stopwatch)
+        self.verifier = Verifier(
+            replica,
+            self.position,
+            self.clients,
+            options,
+            log,
+            send=self.peer_sender.send,
+            deliver=self.times.on_applied,
+            pause_submissions=self.dispatcher.pause_submissions,
+            hurry=self.apply_queue.hurry,
+        )
         self._log_port = ports.log
         self._state = ports.state
         self._peers = ports.peers
@@ -278,6 +285,7 @@ class Driver:
                 self.jobs.deadline_s(),
                 self.peer_sender.thrifty.deadline_s,
                 self.apply_queue.deadline_s,
+                self.verifier.deadline_s,
             )
         finally:
             self._is_inside = False
@@ -287,7 +295,7 @@ class Driver:
         if self._written:
             self._release_written()
         if self.apply_queue.is_first:
-            self.apply_queue.apply(self.jobs, self.read_log, self.times.on_applied, self._is_over)
+            self.apply_queue.apply(self.jobs, self.read_log, self.verifier.on_applied, self._is_over)
         inbox, handlers, clock, left = self._inbox, self._handlers, self._clock, len(self._inbox)
         while left:
             left -= 1
@@ -296,6 +304,8 @@ class Driver:
             if left and clock() >= self.turn_ends_s:
                 break
         self.dispatcher.serve(self._is_over, self.now_s)
+        if self.now_s >= self.verifier.due_s:
+            self.verifier.step(self.now_s)
         self._execute(self.replica.take_effects())
 
     def _after_synchronous_write(self) -> None:
@@ -321,14 +331,21 @@ class Driver:
         if effects.reads:  # must precede the STEPPED_DOWN notice, which rejects waiting reads
             self.clients.reads.on_confirmed(effects.reads, self.now_s)
         for notice in effects.notices:
+            self.verifier.wake()
+            if notice.kind is NoticeKind.STATE_DIVERGED and self.verifier.is_active:
+                continue  # a certificate decides which state is wrong, and whether different code explains it
             on_notice(notice, self._log, self.clients, self._silent_links, self.peer_handler)
             self.is_due = self.is_due or notice.kind is NoticeKind.DAMAGE_REPAIRED
         if effects.release:
             self.times.on_chosen(effects.release)
             self.apply_queue.keep(effects.release)
+            if self.verifier.is_guarding:
+                self.verifier.on_chosen(effects.release, self.now_s)
         self.is_due = (
-            self.apply_queue.apply(self.jobs, self.read_log, self.times.on_applied, self._is_over) or self.is_due
+            self.apply_queue.apply(self.jobs, self.read_log, self.verifier.on_applied, self._is_over) or self.is_due
         )
+        if self.now_s >= self.verifier.due_s and self.verifier.step(self.now_s):
+            self.is_due = True
         for read_id in effects.reads_refused:
             self.clients.reads.refuse(read_id, Refusal.NOT_LEADER)
         if self.clients.reads.are_ready() and not self.applier.is_inside_slot:
@@ -350,6 +367,7 @@ class Driver:
     def _on_peer_opened(self, event: PeerOpened) -> None:
         self.peer_handler.on_opened(event, self.now_s)
         self.upgrades.on_peer_profile(event.peer, event.profile)
+        self.verifier.on_peer_opened(event.peer, self.now_s)
 
     def _on_peer_closed(self, event: PeerClosed) -> None:
         self.peer_handler.on_closed(event)
@@ -412,6 +430,10 @@ class Driver:
         self.jobs.on_done(event.job, event.result, event.error, self.now_s)
         self._update_storage_full()
 
+    def _on_prepare_to_stop(self, _event: PrepareToStop) -> None:
+        self.verifier.prepare_to_stop()
+        self.jobs.stop()
+
     def _on_stop_applying(self, _event: StopApplying) -> None:
         self.apply_queue.stop()
         self.jobs.stop()
@@ -446,6 +468,7 @@ class Driver:
         self.apply_queue.on_snapshot_installed()
         self.applier = self.position.applier = self.apply_queue.applier
         self.replica.on_state_replaced()
+        self.verifier.on_state_replaced()
         self.clients.request_resend()
         self._log_port.install_floor(applied_through, newest(self.replica.membership, self.applier.membership))
 
@@ -498,5 +521,6 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
         HandOver: lambda _event: replica.transfer_leadership(None),
         ChangeMembers: driver.peer_handler.change,
         SlotAwaited: lambda _event: driver.apply_queue.on_awaited(),
+        PrepareToStop: driver._on_prepare_to_stop,
         StopApplying: driver._on_stop_applying,
     }

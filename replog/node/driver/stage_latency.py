@@ -16,7 +16,6 @@ import msgspec
 from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies
 from replog.histogram import Histogram
-from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import AcceptedSlot
@@ -79,13 +78,11 @@ class SlotTimes:
     def __init__(
         self,
         replica: Replica,
-        position: NodePosition,
         clients: Clients,
         has_queued_requests: Callable[[], bool],
         stopwatch: Callable[[], float],
     ) -> None:
         self._replica = replica
-        self._position = position
         self._clients = clients
         self._has_queued_requests = has_queued_requests
         self._stopwatch = stopwatch
@@ -172,11 +169,10 @@ class SlotTimes:
             if slot is not None:
                 slot.chosen_s, slot.decisive = now_s, decisive
 
-    def on_applied(self, outcomes: Sequence[Outcome]) -> None:
-        """Record that a slot was applied, and send its outcomes to the clients, with timings if requested."""
+    def on_applied(self, number: Slot, outcomes: Sequence[Outcome]) -> None:
+        """Record that a slot is applied and verified, and send its outcomes to the clients, with any timings."""
         timing, clients = None, self._clients
         if self._open:
-            number = self._position.applied_through
             slot = self._open.pop(number, None)
             if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
                 slot.applied_s = self._stopwatch()

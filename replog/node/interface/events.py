@@ -220,6 +220,10 @@ class SlotAwaited(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tr
     """The embedding program wants to read the state, so the driver should finish the current slot and pause."""
 
 
+class PrepareToStop(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+    """The node is about to shut down: the driver should get its applied slots certified and flushed."""
+
+
 class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """The node is shutting down: the driver should stop applying new slots and flush the state."""
 
@@ -249,5 +253,6 @@ Event = (
     | HandOver
     | ChangeMembers
     | SlotAwaited
+    | PrepareToStop
     | StopApplying
 )

@@ -15,8 +15,12 @@ from replog.paxos.messages import (
     Accept,
     Accepted,
     BelowFloor,
+    CompareReply,
+    CompareRequest,
     Confirm,
     Confirmed,
+    DigestReport,
+    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -146,7 +150,7 @@ def _ballot_of(message: Message) -> Ballot:
             Accept() | Accepted() | Heartbeat() | Confirm() | Confirmed() | Prepare() | Promise() | TransferLeadership()
         ):
             return message.ballot
-        case ReadIndexReply():
+        case ReadIndexReply() | DigestRequest():
             return message.ballot
         case _:
             return BALLOT_ZERO
@@ -162,7 +166,7 @@ def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
             return message.ballot == BALLOT_ZERO or _is_own_ballot(sender, message.ballot, round_max)
         case HeartbeatReply():
             return message.promise.round <= round_max and 0 <= message.time_ms < TIME_MS_MAX
-        case Confirm() | TransferLeadership() | ReadIndexReply():
+        case Confirm() | TransferLeadership() | ReadIndexReply() | DigestRequest():
             return _is_own_ballot(sender, message.ballot, round_max)
         case Confirmed():
             return message.ballot.round <= round_max
@@ -180,6 +184,8 @@ def _is_possible(message: Message, sender: NodeId, round_max: int) -> bool:
         case SnapshotChunk():
             return len(message.snapshot) > 0
         case BelowFloor() | FetchSnapshot() | Removed() | ReadIndexRequest():
+            return True
+        case DigestReport() | CompareRequest() | CompareReply():
             return True
         case _:
             assert_never(message)

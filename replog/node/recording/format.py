@@ -20,6 +20,7 @@ import crc32c
 import msgspec
 
 from replog.apply.executor import Outcome
+from replog.apply.ledger import CodeState, Refutation
 from replog.apply.metadata import Restored
 from replog.apply.versions import LocalVersions, Versions
 from replog.errors import ConfigError
@@ -41,6 +42,7 @@ from replog.node.interface.events import (
     PeerMessages,
     PeerOpened,
     PeerProfileChanged,
+    PrepareToStop,
     RefusedByPeer,
     Remembered,
     SlotAwaited,
@@ -49,7 +51,7 @@ from replog.node.interface.events import (
     StopApplying,
     Written,
 )
-from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.recovered_state import Recovered
 
@@ -92,6 +94,7 @@ RecordedEvent = (
     | HandOver
     | ChangeMembers
     | SlotAwaited
+    | PrepareToStop
     | StopApplying
 )
 
@@ -168,7 +171,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         outcomes: The outcomes for clients connected to this node; None if the slot is not finished.
         genesis: The id of the log's first batch if this slot changed it, and otherwise empty.
-        versions, local_versions: The applier's new values if this slot changed them, and otherwise None.
+        versions, local_versions, code_state: The applier's new values if this slot changed them, and otherwise None.
     """
 
     outcomes: list[Outcome] | None
@@ -178,6 +181,9 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
     genesis: bytes = b""
     versions: Versions | None = None
     local_versions: LocalVersions | None = None
+    verified_through: Slot = BEFORE_LOG
+    code_state: CodeState | None = None
+    refutation: Refutation | None = None
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
@@ -193,6 +199,8 @@ class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
     restored: Restored | None = None
     versions: Versions = Versions()
     local_versions: LocalVersions = LocalVersions()
+    code: str = ""
+    code_state: CodeState | None = None
 
 
 class LinkFacts(msgspec.Struct, array_like=True, frozen=True):

@@ -7,7 +7,7 @@ only when a run is recorded or replayed. Replay compares the strings in this mod
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol, TypedDict, TypeVar, cast
 
 import attrs
@@ -15,6 +15,7 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
+from replog.apply.ledger import Refutation
 from replog.apply.metadata import Safe
 from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
@@ -29,7 +30,7 @@ from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.describe import describe_message, describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
-from replog.paxos.messages import AcceptedSlot, Message
+from replog.paxos.messages import AcceptedSlot, CommandResult, DigestChain, Message
 from replog.storage.state.interface import StateStore
 
 from .describe import frame_line, job_line, log_line
@@ -297,6 +298,8 @@ class _Applier:
                 one.restored,
                 tape.contents.versions(one.versions),
                 one.local_versions,
+                one.code,
+                one.code_state,
             )
 
         begun = tape.call("opens the state", AppliedSoFar, begin)
@@ -309,6 +312,8 @@ class _Applier:
         self.genesis = begun.genesis
         self.restored = begun.restored
         self.versions, self.local_versions = begun.versions, begun.local_versions
+        self.code, self.code_state, self.verified_through = begun.code, begun.code_state, begun.applied_through
+        self.refutation: Refutation | None = None
         self.is_inside_slot = False
         self._unflushed = WatchedValue("unflushed keys")
         self._durable = WatchedValue("the state is durable through")
@@ -344,6 +349,9 @@ class _Applier:
                 genesis,
                 None if versions == self.versions else versions,
                 None if local == self.local_versions else local,
+                inner.verified_through,
+                None if inner.code_state == self.code_state else inner.code_state,
+                inner.refutation,
             )
 
         def hide(applied: Applied) -> Applied:
@@ -358,6 +366,8 @@ class _Applier:
         if applied.outcomes is not None:
             self.is_inside_slot = False
             self.applied_through = slot
+            self.verified_through, self.refutation = applied.verified_through, applied.refutation
+            self.code_state = applied.code_state or self.code_state
             self.log_time_ms = applied.log_time_ms
             self._checkpoint = applied.checkpoint_slot, applied.checkpoint_digest
             self.genesis = applied.genesis or self.genesis
@@ -365,6 +375,32 @@ class _Applier:
 
     def checkpoint(self) -> tuple[Slot, bytes]:
         return self._checkpoint
+
+    @property
+    def is_refuted(self) -> bool:
+        return self.refutation is not None
+
+    def digest_chain(self, slots: Iterable[Slot]) -> DigestChain:
+        return self._tape.call("lists its digests", DigestChain, lambda: cast(Applier, self._inner).digest_chain(slots))
+
+    def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
+        line = f"hashes the results of slots {first}..{last}"
+        return self._tape.call(line, dict[Slot, bytes], lambda: dict(self._inner.command_hashes(first, last)))
+
+    def first_difference(self, hashes: Mapping[Slot, bytes]) -> CommandResult | None:
+        return self._result("looks for the first result that differs", lambda: self._inner.first_difference(hashes))
+
+    def command_result(self, slot: Slot, offset: int) -> CommandResult | None:
+        return self._result(
+            f"looks up command {offset} of slot {slot}", lambda: self._inner.command_result(slot, offset)
+        )
+
+    def _result(self, line: str, act: Callable[[], CommandResult | None]) -> CommandResult | None:
+        contents = self._tape.contents
+        found: CommandResult | None = self._tape.call(
+            line, CommandResult | None, act, lambda one: one and contents.result(one)
+        )
+        return found
 
     def strip(self) -> None:
         self._tape.call("keeps no state from here on", None, lambda: self._inner.strip())

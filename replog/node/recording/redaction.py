@@ -31,7 +31,16 @@ from replog.apply.submissions import (
 )
 from replog.apply.versions import Versions
 from replog.paxos.effects import LogWrite
-from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
+from replog.paxos.messages import (
+    Accept,
+    AcceptedSlot,
+    CommandResult,
+    CompareReply,
+    Learn,
+    Message,
+    Promise,
+    SnapshotChunk,
+)
 from replog.paxos.values import Batch, MalformedValue, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, Query, Submit
 
@@ -109,6 +118,10 @@ class Contents:
             return versions
         return replace(versions, migration=replace(progress, cursor=b"", error=progress.error and "a step failed"))
 
+    def result(self, result: CommandResult) -> CommandResult:
+        """Redact the keys that a command wrote."""
+        return replace(result, writes={self.key(key): value for key, value in result.writes.items()})
+
     def slot(self, record: AcceptedSlot) -> AcceptedSlot:
         """Redact an accepted slot."""
         if self.is_kept:
@@ -136,6 +149,8 @@ class Contents:
                 return replace(message, accepted=tuple(map(self.slot, message.accepted)))
             case Learn():
                 return replace(message, slots=tuple(map(self.slot, message.slots)))
+            case CompareReply():
+                return replace(message, result=self.result(message.result))
             case SnapshotChunk():
                 zeros = bytes(len(message.data))
                 crc = crc32c.crc32c(zeros)

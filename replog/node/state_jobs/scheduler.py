@@ -35,7 +35,7 @@ from replog.node.interface.jobs import (
     requester_name,
 )
 from replog.node.settings import NodeOptions
-from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.effects import ReceivedChunk, SendChunk
 from replog.paxos.messages import SnapshotChunk
 from replog.paxos.replica import Replica
@@ -110,6 +110,8 @@ class StateJobs:
         self._scrub_cursor = b""
         self._is_flush_unfinished = False
         """Whether a flush has taken buffered writes that are not durable yet."""
+        self._flush_through = BEFORE_LOG
+        """The last slot that this flush includes."""
         self.is_installing = False
         """True from a snapshot's last chunk until the log's compaction point follows. No slot or flush starts
         meanwhile.
@@ -184,6 +186,8 @@ class StateJobs:
         """
         if self._position.applier.unflushed_keys < self._options.unflushed_keys_max:
             return False
+        if self.is_flush_withheld:
+            return False  # the flush waits for a certificate, which is in a later slot
         if not self.is_full:
             self._flush_at_s = 0.0
         return True
@@ -207,6 +211,16 @@ class StateJobs:
         applier = self._position.applier
         return self._job is None and not self.is_installing and applier.is_flushed
 
+    @property
+    def is_flush_withheld(self) -> bool:
+        """Whether the collected changes may not be written yet, because they are not verified (V5)."""
+        return self._is_flush_unfinished and self._flush_through > self._position.verified_through
+
+    @property
+    def is_done_flushing(self) -> bool:
+        """Whether a node that has stopped applying has flushed all that it may."""
+        return self.is_durable or (self._job is None and not self.is_installing and self.is_flush_withheld)
+
     def on_floor_installed(self) -> None:
         self.is_installing = False
 
@@ -226,9 +240,9 @@ class StateJobs:
         if now_s >= self._flush_at_s:
             if not self._requests.waiting:
                 self._snapshots.close_idle(now_s)
-            if self.set_aside():
+            if self.set_aside() and not self.is_flush_withheld:
                 return Flush()
-            if not self._position.applier.is_inside_slot:  # otherwise the flush stays due
+            if not (self._position.applier.is_inside_slot or self._is_flush_unfinished):  # otherwise it stays due
                 self._flush_at_s = now_s + self._options.flush_interval_s
                 self._compact_log()  # peers may need less of the log by now
         if self._chunks and now_s >= self._chunk_at_s:
@@ -249,7 +263,7 @@ class StateJobs:
         """
         applier, is_due = self._position.applier, self._turn_now_s() >= self._flush_at_s and not self.is_installing
         if is_due and not (self._is_flush_unfinished or applier.is_flushed) and applier.begin_flush():
-            self._is_flush_unfinished = True
+            self._is_flush_unfinished, self._flush_through = True, applier.applied_through
             self._on_flush_begun()
         return self._is_flush_unfinished
 
@@ -270,6 +284,8 @@ class StateJobs:
         if self.is_installing:
             return math.inf
         at_s = self._flush_at_s if self._flush_at_s < self._scrub_at_s else self._scrub_at_s
+        if self._is_flush_unfinished and self.is_flush_withheld:
+            at_s = self._scrub_at_s
         return min(at_s, self._chunk_at_s) if self._chunks else at_s
 
     # --- results ---
@@ -385,12 +401,19 @@ class StateJobs:
         self.chunks_stored += 1
         if not chunk.is_last:
             self._replica.on_chunk_stored(chunk.snapshot, chunk.position + len(chunk.data))
-        elif chunk.applied_through <= self._position.applier.applied_through:
+        elif not self._is_worth_installing(chunk.applied_through):
             self._replica.on_state_skipped()
         else:
             self._snapshots.close()
             self.is_installing = True
             self._next = PrepareInstall(chunk)
+
+    def _is_worth_installing(self, through: Slot) -> bool:
+        """Return whether a snapshot is ahead of the state, or at least level with a refuted state."""
+        applier = self._position.applier
+        return through > applier.applied_through or (
+            through == applier.applied_through and applier.refutation is not None
+        )
 
     def _on_damaged_snapshot(self, chunk: ReceivedChunk, error: Damaged) -> None:
         """Request a corrupt snapshot again from offset 0. The store has already discarded the received data."""

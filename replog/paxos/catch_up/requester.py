@@ -67,6 +67,9 @@ class CatchUp:
         self._wanted = BEFORE_LOG
         self._wanted_since_s = 0.0
         self._repair_at_s = 0.0
+        self.wants_snapshot = False
+        """Whether to fetch a snapshot although the log is complete, because the state was discarded."""
+        self._snapshot_at_s = 0.0
 
     @property
     def goal(self) -> Slot:
@@ -75,7 +78,7 @@ class CatchUp:
 
     @property
     def is_behind(self) -> bool:
-        return self._goal > self._local_state.chosen_through or bool(self._local_state.damaged)
+        return self._goal > self._local_state.chosen_through or bool(self._local_state.damaged) or self.wants_snapshot
 
     @property
     def next_wanted(self) -> Slot:
@@ -172,6 +175,8 @@ class CatchUp:
             holds_next = False
         if self._local_state.damaged and now_s >= self._repair_at_s and self._ask_repair(now_s):
             return
+        if self.wants_snapshot and now_s >= self._snapshot_at_s and self._ask_snapshot(now_s):
+            return
         if not self._has_room or self._goal <= self._local_state.received_through:
             return
         is_expected = holds_next or (self._is_awaited() and not self._local_state.is_voting)
@@ -224,6 +229,22 @@ class CatchUp:
                 last = bisect_left(damaged, slot + self._options.piece_slots_max, index) - 1
                 return self._ask(slot, damaged[last], now_s)
         return False
+
+    def _ask_snapshot(self, now_s: float) -> bool:
+        """Start fetching a snapshot in place of a discarded state. Return whether a request was sent.
+
+        A peer's snapshot may be too old, because the peer has not flushed yet or has discarded its state too. So the
+        attempts are rate limited, and each picks a peer at random, preferring those that are fit to lead.
+        """
+        needed = self._local_state.snapshot_needed_through
+        replies = {peer: peer.reply for peer in self._peers.values() if peer.reply and not peer.is_witness}
+        sources = [peer for peer, reply in replies.items() if reply.applied_through >= needed]
+        if not sources:
+            return False
+        self._snapshot_at_s = now_s + self._options.resend_interval_s
+        fit = [peer for peer in sources if not replies[peer].is_full and not peer.is_silent]
+        self._begin_transfer([self._random.choice(fit * 3 + sources)], now_s)
+        return True
 
     def _able(self, slot: Slot, ahead: list[Peer]) -> list[Peer]:
         if slot <= self._local_state.compacted_through:
@@ -319,8 +340,11 @@ class CatchUp:
         """Return whether a peer's snapshot, taken at slot ``applied_through``, is worth fetching.
 
         The snapshot must lie beyond this node's commit position, or cover a corrupt slot that is not applied here yet.
+        In place of a discarded state, it must include the slot that this node cannot get past.
         """
         local_state = self._local_state
+        if local_state.snapshot_needed_through:
+            return applied_through >= local_state.snapshot_needed_through
         stuck_at = min((slot for slot in local_state.damaged if slot > local_state.applied_through), default=None)
         return applied_through > local_state.chosen_through or (stuck_at is not None and applied_through >= stuck_at)
 

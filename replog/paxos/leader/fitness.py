@@ -24,6 +24,8 @@ class Fitness:
         self._writes = writes
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
+        self.is_outvoted = False
+        """Whether this node's code has computed other results than the cluster, and probably will again."""
         self.is_disk_stalled = False
         """Whether the oldest pending log write is older than ``disk_stall_s``."""
         self._stalled_rounds = 0
@@ -50,6 +52,8 @@ class Fitness:
         applied_through, chosen_through = self._local_state.applied_through, self._local_state.chosen_through
         if self._has_progressed or not self._is_applying or applied_through >= chosen_through:
             self._rounds_without_progress = 0
+        elif self._local_state.snapshot_needed_through:
+            self._rounds_without_progress = 0  # the node has stopped applying on purpose
         else:
             self._rounds_without_progress += 1
         self._has_progressed = False
@@ -79,6 +83,8 @@ class Fitness:
     @property
     def is_able(self) -> bool:
         """Whether this node could serve clients as the leader."""
+        if self.is_outvoted or self._local_state.snapshot_needed_through:
+            return False
         return not (self.is_full or self.is_disk_stalled or self.is_applying_stalled)
 
     @property

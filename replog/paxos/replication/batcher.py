@@ -35,6 +35,8 @@ class Batcher:
         """Whether submissions are accepted, which they are on a leader and on a candidate."""
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
+        self.is_urgent = False
+        """Whether the next batch must not be held. It then says nothing about the clients' usual batch size."""
         self._recent = 0.0
         self.held_until_s: float | None = None
         """When the wait of the held batch ends, or None if no batch is held."""
@@ -72,7 +74,7 @@ class Batcher:
 
     def is_batch_ready(self, now_s: float) -> bool:
         """Return whether to propose a batch now. If not, call again after more submissions, or at ``held_until_s``."""
-        count, hold_s = len(self.queue), self._options.hold_s
+        count, hold_s = len(self.queue), 0.0 if self.is_urgent else self._options.hold_s
         if not hold_s or count >= int(self._recent * _SMALL) or self._bytes >= _LARGE_BYTES:
             return True
         if self.held_until_s is None:
@@ -96,7 +98,10 @@ class Batcher:
             size += len(submission)
             submissions.append(submission)
         self._bytes -= size
-        self._recent = max(len(submissions), self._recent + (len(submissions) - self._recent) / _RECENT)
+        if self.is_urgent:
+            self.is_urgent = False
+        else:
+            self._recent = max(len(submissions), self._recent + (len(submissions) - self._recent) / _RECENT)
         self.held_until_s = None
         return submissions
 

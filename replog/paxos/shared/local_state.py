@@ -65,6 +65,8 @@ class LocalState(Monotonic):
         self.compacted_through = recovered.compacted_through
         self.applied_through = BEFORE_LOG
         """The last slot that the state machine has applied."""
+        self.snapshot_needed_through = BEFORE_LOG
+        """If not zero, the state is useless until a snapshot that includes this slot replaces it."""
 
     def _follow(self, membership: Membership) -> None:
         self.membership = membership
@@ -98,8 +100,8 @@ class LocalState(Monotonic):
 
     @property
     def may_lead(self) -> bool:
-        """Whether this node may lead: it votes and is not a witness."""
-        return self.is_voting and not self.is_witness
+        """Whether this node may lead: it votes, is not a witness and has a usable state."""
+        return self.is_voting and not self.is_witness and not self.snapshot_needed_through
 
     def check_invariants(self) -> None:
         """Assert that the log positions are in order and that ``is_voting`` is up to date."""
@@ -150,9 +152,12 @@ class LocalState(Monotonic):
         """Record that a snapshot of slot ``through`` is about to be installed. ``BEFORE_LOG`` means that none is."""
         self.installing_through = through
 
+    def on_state_discarded(self, needed_through: Slot) -> None:
+        self.snapshot_needed_through = needed_through
+
     def on_installed(self, through: Slot) -> None:
         """Record an installed snapshot: all slots up to ``through`` are chosen, applied and compacted."""
-        self.installing_through = BEFORE_LOG
+        self.installing_through = self.snapshot_needed_through = BEFORE_LOG
         self.applied_through = max(self.applied_through, through)
         self.on_chosen(max(self.chosen_through, through))
         self.on_compacted(through)

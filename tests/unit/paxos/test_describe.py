@@ -13,8 +13,14 @@ from replog.paxos.messages import (
     Accept,
     Accepted,
     BelowFloor,
+    CommandResult,
+    CompareReply,
+    CompareRequest,
     Confirm,
     Confirmed,
+    DigestChain,
+    DigestReport,
+    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -62,6 +68,13 @@ TOLD: list[tuple[Message, str]] = [
     (Removed(), "Removed and may end"),
     (ReadIndexRequest(8), "ReadIndexRequest request 8"),
     (ReadIndexReply(8, B, Slot(6)), "ReadIndexReply request 8: 3.n1 slot 6"),
+    (DigestRequest(B, 2, Slot(6), True, "old"), "DigestRequest 3.n1 number 2, chosen through 6, urgent"),
+    (
+        DigestReport(B, 2, "new", False, Slot(6), DigestChain(b"", Slot(4), Slot(5), {Slot(5): b"\xab"})),
+        "DigestReport 3.n1 number 2, code new, applied through 6, trusted through 4, digest ab at slot 5",
+    ),
+    (CompareRequest({Slot(4): b"", Slot(5): b""}), "CompareRequest slots 4..5"),
+    (CompareReply("old", CommandResult(Slot(5), 1, b"", {})), "CompareReply code old: slot 5 command 1"),
 ]
 
 

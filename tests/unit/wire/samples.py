@@ -12,8 +12,14 @@ from replog.paxos.messages import (
     Accepted,
     AcceptedSlot,
     BelowFloor,
+    CommandResult,
+    CompareReply,
+    CompareRequest,
     Confirm,
     Confirmed,
+    DigestChain,
+    DigestReport,
+    DigestRequest,
     FetchSnapshot,
     Heartbeat,
     HeartbeatReply,
@@ -95,6 +101,11 @@ PEER_MESSAGES: list[Message] = [
     Removed(),
     ReadIndexRequest(2**61),
     ReadIndexReply(2**61, BALLOT, Slot(9)),
+    DigestRequest(BALLOT, 3, Slot(9), True, "0123456789ab"),
+    DigestReport(BALLOT, 3, "v2", False, Slot(9), DigestChain(b"base", Slot(7), Slot(8), {Slot(7): b"digest"})),
+    DigestReport(BALLOT, 3, "v2", True, Slot(9), None),
+    CompareRequest({Slot(7): b"8 bytes."}),
+    CompareReply("v2", CommandResult(Slot(7), 1, b"8 bytes.", {b"key": b""})),
 ]
 
 CLIENT_MESSAGES: list[ClientMessage] = [

@@ -54,4 +54,10 @@ def _right(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
             return st.tuples(*map(_values, kind.item_types)).map(list)
         case msgspec.inspect.ListType() | msgspec.inspect.VarTupleType():
             return st.lists(_values(kind.item_type), max_size=4)
+        case msgspec.inspect.DictType():
+            return st.dictionaries(_right(kind.key_type), _values(kind.value_type), max_size=4)
+        case msgspec.inspect.UnionType():
+            return st.one_of(*map(_right, kind.types))
+        case msgspec.inspect.NoneType():
+            return st.none()
     raise AssertionError(f"no values for {kind}")

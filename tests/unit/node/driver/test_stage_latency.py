@@ -51,9 +51,8 @@ def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
     """Not for a disk that was done long ago: whoever reads that would exchange it."""
     now_s = 10.0
     replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
-    position: Any = SimpleNamespace(applied_through=Slot(7))
     clients: Any = SimpleNamespace(timed={}, on_outcomes=lambda *_: None)
-    times = SlotTimes(replica, position, clients, lambda: False, lambda: now_s)
+    times = SlotTimes(replica, clients, lambda: False, lambda: now_s)
     record = AcceptedSlot(Slot(7), Ballot(1, NodeId(1)), 0, b"")
     times.on_proposed(1, [record])
     now_s += 0.3
@@ -65,7 +64,7 @@ def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
     now_s += 0.2
     times.on_long_turn(0.25)  # it had begun before this was chosen
     now_s += 0.003
-    times.on_applied([])
+    times.on_applied(Slot(7), [])
     told_ms = {stage: round(time.total / 1000) for stage, time in times.stages.items()}
     assert told_ms == {"queue": 0, "log_write": 1, "quorum": 2, "apply": 503}
     assert round(times.whole.total / 1000) == 506

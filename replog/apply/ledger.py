@@ -1,0 +1,236 @@
+"""Decides which of a node's results are verified, from the certificates and guard entries in the log.
+
+A result is *verified* if it is certain to stay true, whatever code the other nodes run. That is the case if the code in
+force computed it in an unguarded slot, or if a certificate covers it. docs/internals/verified-replies.md has the rules
+(V1 to V9) and their reasons.
+
+Only *effective* slots matter: those that write or answer something. A slot that holds only a certificate needs no
+certificate itself, so an idle log stays idle. Two equal states agree on whether their next slot is effective, because
+every call of the user's code leaves a write or an outcome.
+
+The node flushes only verified state (V5). The ledger therefore needs to store just one digest, and a restarted node or
+the receiver of a snapshot starts verified.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import deque
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.messages import DigestChain
+from replog.storage.state.interface import StateStore
+
+from .submissions import Certificate, CodeInForce, Guard, VerificationEntry
+from .versions import Records
+
+LEDGER_KEY: Final = b"ledger"
+DIGESTS_MAX: Final = 65_536
+"""The most uncertified digests that a node remembers."""
+REPORTED_DIGESTS: Final = 16
+"""A report has this many of the oldest uncertified digests, which all nodes share, and as many of the newest."""
+
+
+class Basis(enum.IntEnum):
+    """What a certificate rests on."""
+
+    QUORUM = 0
+    """A quorum of voters computed the digest."""
+    FEWER = 1
+    """Fewer did, because the others have no state or disagree. One of them was trusted."""
+    UNVERIFIED = 2
+    """No trusted node was found, so the leader's digest was taken."""
+
+
+class CodeState(msgspec.Struct, array_like=True, frozen=True):
+    """What the log says about code, after some slot. It is the same on all nodes.
+
+    Attributes:
+        in_force: The fingerprint of the code in force. It is empty until the first leader names one.
+        is_guarded: Whether results wait for a certificate.
+        certified_slot, certified_digest, basis: The newest certificate.
+    """
+
+    in_force: str = ""
+    is_guarded: bool = True
+    certified_slot: Slot = BEFORE_LOG
+    certified_digest: bytes = b""
+    basis: Basis = Basis.QUORUM
+
+
+class Refutation(msgspec.Struct, array_like=True, frozen=True):
+    """A certificate that this node's state contradicts.
+
+    Attributes:
+        first_slot, last_slot: The results first differ in one of these slots.
+        digest, certified_digest: This node's digest after ``last_slot``, and the certified one.
+        certified_code: The fingerprint of the nodes that computed the certified digest; empty if they had several.
+        is_explained: Whether different code can be the cause. If not, the machine or the hardware is at fault.
+    """
+
+    first_slot: Slot
+    last_slot: Slot
+    digest: bytes
+    certified_digest: bytes
+    certified_code: str
+    is_explained: bool
+
+    @property
+    def slots(self) -> str:
+        """The range of slots, in words."""
+        if self.first_slot == self.last_slot:
+            return f"slot {self.last_slot}"
+        return f"one of the slots {self.first_slot} to {self.last_slot}"
+
+
+class _Stored(msgspec.Struct, array_like=True, frozen=True):
+    """The ledger's record in the state: the log's rules, and the last effective slot with its digest."""
+
+    state: CodeState
+    slot: Slot
+    digest: bytes
+
+
+def _read(records: Records) -> _Stored | None:
+    stored = records.get_record(LEDGER_KEY)
+    return msgspec.msgpack.decode(stored, type=_Stored) if stored else None
+
+
+class Ledger:
+    """Follows the log's verification entries, and compares each certificate with this node's own digests.
+
+    Args:
+        code: This node's code fingerprint. Without one, as in an offline replay, every result counts as verified.
+    """
+
+    def __init__(self, records: Records, code: str) -> None:
+        stored = _read(records)
+        self._code = code
+        self.state = None if stored is None else stored.state
+        """None before cluster version 10. The object is replaced when it changes."""
+        self.is_checking = self._needs_check()
+        """Whether the results of the next slot will need a certificate."""
+        self.refutation: Refutation | None = None
+        self.entries: list[VerificationEntry] = []
+        """The entries of the current slot. They take effect when the slot ends."""
+        self._digests: dict[Slot, bytes] = {} if stored is None else {stored.slot: stored.digest}
+        """The digests after the effective slots, from the newest certificate on, ascending."""
+        self._known_from = BEFORE_LOG if stored is None else stored.slot
+        """Earlier digests are forgotten. They were verified."""
+        self._unverified: deque[Slot] = deque()
+        """The effective slots that need a certificate."""
+        self._foreign: deque[tuple[Slot, Slot]] = deque()
+        """Those of them that were unguarded and written for other code, each with the effective slot before it."""
+        self._last_unguarded = self.last_effective = self._known_from
+        self._has_unchecked_past = self.state is None or not self.state.certified_slot
+        """Whether this node may have applied slots from before cluster version 10, whose code the log does not name."""
+
+    def _needs_check(self) -> bool:
+        state = self.state
+        return bool(self._code) and state is not None and (state.is_guarded or state.in_force != self._code)
+
+    def end_slot(self, slot: Slot, digest: bytes, *, is_effective: bool, is_first: bool) -> Slot:
+        """Record an applied slot of cluster version 10 or later. Return the last slot whose results are verified.
+
+        Args:
+            is_first: Whether the slot holds the first batch of the log.
+        """
+        before = self.state
+        if before is None:
+            before = self.state = CodeState()
+            self._has_unchecked_past, self.is_checking = not is_first, self._needs_check()
+        is_guarded = before.is_guarded
+        if self.entries:
+            is_guarded = is_guarded or Guard() in self.entries
+            self._apply_entries(slot)
+            self.is_checking = self._needs_check()
+        if is_effective:
+            self._digests[slot] = digest
+            if is_guarded and self._code:
+                self._unverified.append(slot)  # V3
+            elif self._code:
+                self._last_unguarded = slot
+                if before.in_force != self._code:
+                    self._unverified.append(slot)  # V4
+                    self._foreign.append((slot, self.last_effective))
+            self.last_effective = slot
+            if len(self._digests) > DIGESTS_MAX:
+                self._forget_oldest()
+        return Slot(self._unverified[0] - 1) if self._unverified else slot
+
+    def _apply_entries(self, slot: Slot) -> None:
+        entries, self.entries = self.entries, []
+        for entry in entries:
+            state = self.state
+            assert state is not None
+            match entry:
+                case Guard():
+                    self.state = state if state.is_guarded else replace(state, is_guarded=True)
+                case CodeInForce(code, is_guarded):
+                    self.state = replace(state, in_force=code, is_guarded=is_guarded)
+                case Certificate():
+                    extends = entry.previous_digest == state.certified_digest  # V2
+                    if extends and state.certified_slot < entry.slot < slot:
+                        self._compare(entry, state.certified_slot)
+                        self.state = CodeState(
+                            state.in_force, state.is_guarded, Slot(entry.slot), entry.digest, Basis(entry.basis)
+                        )
+
+    def _compare(self, certificate: Certificate, previous_slot: Slot) -> None:
+        """Mark the slots that ``certificate`` covers as verified, or record that it refutes this state (V6)."""
+        if self.refutation is not None:
+            return
+        slot = Slot(certificate.slot)
+        own = self._digests.get(slot, b"")
+        # Only a certificate that no trusted node supported can contradict verified state.
+        is_forgotten = slot < self._known_from and certificate.basis != Basis.UNVERIFIED
+        if own != certificate.digest and not is_forgotten:
+            is_same_code = certificate.code == self._code and not (self._foreign or self._has_unchecked_past)
+            first = min((known for known in self._digests if known > previous_slot), default=slot)
+            self.refutation = Refutation(
+                min(first, slot) if previous_slot >= self._known_from else Slot(previous_slot + 1),
+                slot,
+                own,
+                certificate.digest,
+                certificate.code,
+                is_explained=not is_same_code or certificate.basis != Basis.QUORUM,
+            )
+            return
+        self._has_unchecked_past = False
+        self._digests = {known: digest for known, digest in self._digests.items() if known >= slot}
+        while self._unverified and self._unverified[0] <= slot:
+            self._unverified.popleft()
+        while self._foreign and self._foreign[0][0] <= slot:
+            self._foreign.popleft()
+
+    def _forget_oldest(self) -> None:
+        """Drop the older half of the digests. A state that still needs one of them can no longer be verified."""
+        self._digests = dict(islice(self._digests.items(), DIGESTS_MAX // 2, None))
+        self._known_from = next(iter(self._digests))
+        if self._unverified and self._unverified[0] <= self._known_from:
+            self.refutation = self.refutation or Refutation(self._unverified[0], self._known_from, b"", b"", "", True)
+            self._unverified.clear()
+            self._foreign.clear()
+
+    def chain(self, slots: Iterable[Slot] = ()) -> DigestChain:
+        """Return this node's uncertified digests for a comparison: the oldest, the newest and those after ``slots``."""
+        digests = self._digests
+        trusted_through = self._foreign[0][1] if self._foreign else self.last_effective
+        if len(digests) > 2 * REPORTED_DIGESTS:
+            oldest, newest = islice(digests, REPORTED_DIGESTS), islice(reversed(digests), REPORTED_DIGESTS)
+            wanted = {*oldest, *newest, *slots, trusted_through, self._last_unguarded}
+            digests = {slot: digests[slot] for slot in sorted(wanted) if slot in digests}
+        base = b"" if self.state is None else self.state.certified_digest
+        return DigestChain(base, trusted_through, self._last_unguarded, dict(digests))
+
+    def write(self, store: StateStore) -> None:
+        """Store the ledger with the next flush."""
+        if self.state is not None:
+            stored = _Stored(self.state, self.last_effective, self._digests.get(self.last_effective, b""))
+            store.put_record(LEDGER_KEY, msgspec.msgpack.encode(stored))

@@ -1,0 +1,336 @@
+"""The leader's part in verified replies: collect digests, and propose certificates and changes of the guard.
+
+One ``Certifier`` lives for one ballot. It asks all members for their digests once per heartbeat interval. While a
+result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
+needs.
+
+The log decides what counts (``apply.ledger``), so an entry that is lost, repeated or late does no harm.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import attrs
+import msgspec
+
+from replog.apply.applier import Applier
+from replog.apply.ledger import Basis, CodeState
+from replog.apply.submissions import Certificate, CodeInForce, Guard, VerificationEntry
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import BEFORE_LOG, NodeId
+from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound
+from replog.paxos.replica import Replica
+
+from .tally import Agreement, Point, agreed, best_trusted, extends
+
+ASK_ALL_AFTER_S: Final = 0.01
+"""How long the voters that were asked first may take before the leader asks all members."""
+RIDE_WAIT_S: Final = 0.01
+"""How long a certificate that no result waits for may wait for a batch of commands to join."""
+REPEAT_S: Final = 1.0
+"""A proposed entry that has not taken effect after this time counts as lost."""
+UNCERTIFIED_SLOTS_MAX: Final = 256
+"""With this many slots applied beyond the verified one, the leader holds new commands back (backpressure)."""
+
+Send = Callable[[Iterable[Outbound]], None]
+
+
+@attrs.define
+class _Member:
+    """What the leader knows of another member. ``report`` is None until the member has answered in this ballot."""
+
+    heard_at_s: float
+    report: DigestReport | None = None
+
+
+@attrs.frozen
+class _Census:
+    """The reports of the running members, this node's first, and what follows from them.
+
+    Attributes:
+        chains: The digests of the members that have a usable state.
+        codes: The fingerprints of the voters that are not witnesses.
+        needed: How many voters must agree on a digest; None if the running voters are not a quorum.
+        is_complete: Whether every running voter has reported.
+        is_permanent: Whether a voter is configured to guard replies permanently.
+    """
+
+    chains: dict[NodeId, DigestChain]
+    codes: dict[NodeId, str]
+    needed: int | None
+    is_complete: bool
+    is_permanent: bool
+
+
+class Certifier:
+    """Decides what the leader logs about code and results, from its election until its ballot ends."""
+
+    def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:
+        self._replica, self._options, self._code, self._send = replica, options, code, send
+        self.ballot = replica.promise
+        self._patience_s = 2 * replica.options.election_timeout_s
+        """How long a silent member counts as running, and how long a tie may last."""
+        self._members: dict[NodeId, _Member] = {}
+        self._requests = 0
+        self._tick_at_s = now_s
+        self._ask_all_at_s = math.inf
+        self._unsent: deque[VerificationEntry] = deque()
+        self._send_at_s = math.inf
+        self._proposed: Point | None = None
+        """The newest certificate that this leader has proposed and not yet applied."""
+        self._proposed_rule: VerificationEntry | None = None
+        self._repeat_at_s = self._repeat_rule_at_s = 0.0
+        self._awaited_slot = BEFORE_LOG
+        """The newest uncertified slot at ``_waiting_since_s``. Members that have not applied it are lagging."""
+        self._waiting_since_s = now_s
+        self._outnumbered_since_s: float | None = None
+        self.newest_effective = BEFORE_LOG
+        """The last applied slot that needs a certificate or has one, as of the last ``step``."""
+        self.is_stopping = False
+        self.is_paused = False
+        """Whether the node must hold its clients' commands back."""
+        self.has_proposed = False
+        """Whether the last ``step`` submitted an entry, so that the driver must take the core's effects."""
+
+    @property
+    def deadline_s(self) -> float:
+        """The latest time for the next ``step``."""
+        return min(self._tick_at_s, self._ask_all_at_s, self._send_at_s)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether an entry waits for a batch to join."""
+        return bool(self._unsent)
+
+    # --- asking ---
+
+    def on_chosen(self, state: CodeState, now_s: float) -> None:
+        """Ask as few voters as a quorum needs for their digests, because a guarded slot was chosen.
+
+        Those that voted for the slot can apply it while the leader does.
+        """
+        replica = self._replica
+        able = [
+            peer.node
+            for peer in replica.peers.voters
+            if peer.voted_through >= replica.chosen_through and self._has_state(peer.node)
+        ]
+        needed = replica.membership.quorum_count - 1
+        self._ask(able[:needed] if len(able) >= needed else replica.peers, state, is_urgent=True)
+        self._ask_all_at_s = min(self._ask_all_at_s, now_s + ASK_ALL_AFTER_S)
+
+    def _has_state(self, node: NodeId) -> bool:
+        member = self._members.get(node)
+        return member is not None and member.report is not None and member.report.chain is not None
+
+    def _ask(self, nodes: Iterable[NodeId], state: CodeState, *, is_urgent: bool) -> None:
+        self._requests += 1
+        request = DigestRequest(self.ballot, self._requests, self._replica.chosen_through, is_urgent, state.in_force)
+        self._send([Outbound(node, request) for node in nodes])
+
+    def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
+        """Ask at once, because the member may have restarted with other code."""
+        self._members[peer] = _Member(now_s)
+        self._tick_at_s = now_s
+
+    def on_report(self, sender: NodeId, report: DigestReport, now_s: float) -> None:
+        """Keep a member's report, unless a newer one has overtaken it."""
+        if report.ballot != self.ballot:
+            return
+        member = self._members.setdefault(sender, _Member(now_s))
+        member.heard_at_s, before = now_s, member.report
+        if before is not None:
+            if (report.request, report.applied_through) < (before.request, before.applied_through):
+                return
+            if before.applied_through < min(report.applied_through, self._awaited_slot):
+                self._waiting_since_s = now_s  # the member is catching up, so its digest is worth waiting for
+        member.report = report
+
+    # --- deciding ---
+
+    def guard_own_batches(self, state: CodeState) -> None:
+        """Queue a guard entry ahead of all commands, if this candidate's code is not in force."""
+        if not state.is_guarded and (state.in_force != self._code or self._options.verify_always):
+            self._replica.submit(msgspec.msgpack.encode(Guard()), frees_room=True)
+
+    def step(self, applier: Applier, state: CodeState, now_s: float) -> None:
+        """Ask for digests if that is due, and propose what the reports allow."""
+        replica = self._replica
+        self.has_proposed = False
+        if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
+            self._proposed_rule = None
+        is_waiting = applier.verified_through < applier.applied_through
+        is_urgent = state.is_guarded or is_waiting or self.is_stopping
+        is_first = replica.is_leading and not self._requests
+        if is_first or now_s >= self._tick_at_s or (now_s >= self._ask_all_at_s and is_urgent):
+            self._tick_at_s = now_s + replica.options.heartbeat_interval_s
+            if replica.is_leading:
+                self._ask(replica.peers, state, is_urgent=is_urgent)
+        if now_s >= self._ask_all_at_s:
+            self._ask_all_at_s = math.inf
+        established_at = replica.established_at
+        if established_at is None or applier.applied_through < established_at:
+            self._waiting_since_s = now_s
+            self._submit(now_s)
+            return
+        if self._proposed is not None and (self._proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
+            self._proposed = None
+        base = self._proposed or Point(state.certified_slot, state.certified_digest)
+        census = self._take_census(applier, base, now_s)
+        self._certify(census, state, base, now_s, is_urgent=is_urgent)
+        self._set_rule(census, state, now_s)
+        is_refused = not self._submit(now_s)
+        self.is_paused = (
+            (is_refused and is_urgent)
+            or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
+            or (self.is_stopping and state.is_guarded)
+            or self._is_outnumbered(census, state, now_s)
+        )
+
+    def ask_now(self) -> None:
+        """Make the next ``step`` ask all members for their digests."""
+        self._tick_at_s = 0.0
+
+    def _take_census(self, applier: Applier, base: Point, now_s: float) -> _Census:
+        replica, membership = self._replica, self._replica.membership
+        chains: dict[NodeId, DigestChain] = {}
+        codes = {replica.node: self._code}
+        running, stateless, is_complete, is_permanent = 1, 0, True, self._options.verify_always
+        for node, peer in replica.peers.items():
+            member = self._members.get(node) or self._members.setdefault(node, _Member(now_s))
+            if peer.is_link_closed or now_s > member.heard_at_s + self._patience_s:
+                continue
+            report = member.report
+            if report is not None and report.chain is not None:
+                chains[node] = report.chain
+            if not peer.is_voter:
+                continue
+            running += 1
+            if peer.is_witness:
+                stateless += 1
+            elif report is None:
+                is_complete = False
+            else:
+                codes[node] = report.code
+                stateless += report.chain is None
+                is_permanent = is_permanent or report.wants_guard
+        slots = [base.slot, *(slot for chain in chains.values() for slot in chain.digests)]
+        quorum = membership.quorum_count
+        needed = min(quorum, running - stateless) if running >= quorum else None  # V9
+        return _Census({replica.node: applier.digest_chain(slots), **chains}, codes, needed, is_complete, is_permanent)
+
+    def _certify(self, census: _Census, state: CodeState, base: Point, now_s: float, *, is_urgent: bool) -> None:
+        """Queue a certificate if enough voters agree, or if waiting for them has become pointless."""
+        replica = self._replica
+        newest = self.newest_effective = max(census.chains[replica.node].digests, default=BEFORE_LOG)
+        if self._awaited_slot <= base.slot or census.needed is None:
+            self._awaited_slot, self._waiting_since_s = newest, now_s
+        if census.needed is None or newest <= base.slot:
+            return
+        found, basis = agreed(base, census.chains, replica.membership.voters, census.needed), Basis.FEWER
+        if found is None and is_urgent and self._proposed is None:
+            found, basis = self._decide_alone(census, state, base, now_s - self._waiting_since_s)
+        if found is None:
+            return
+        if basis is Basis.FEWER and replica.membership.is_quorum(found.nodes):
+            basis = Basis.QUORUM
+        codes = {census.codes.get(node) for node in found.nodes} - {None}
+        code = codes.pop() or "" if len(codes) == 1 else ""
+        self._proposed, self._repeat_at_s = found.point, now_s + REPEAT_S
+        self._awaited_slot, self._waiting_since_s = newest, now_s
+        self._ask_all_at_s = math.inf if found.point.slot >= newest else now_s + ASK_ALL_AFTER_S
+        self._queue(Certificate(base.digest, *found.point, code, basis), now_s if is_urgent else now_s + RIDE_WAIT_S)
+
+    def _decide_alone(
+        self, census: _Census, state: CodeState, base: Point, waited_s: float
+    ) -> tuple[Agreement | None, Basis]:
+        """Choose a digest although too few voters agree (V7), or although no node is trusted (V8)."""
+        replica, chains = self._replica, census.chains
+        if waited_s < self._patience_s:
+            return None, Basis.FEWER
+        has_waited_long = waited_s >= self._options.verify_wait_s
+        reached = {node for node in chains if self._has_reached(node)}
+        in_force = [node for node, code in census.codes.items() if code == state.in_force]
+        found = best_trusted(base, chains, in_force)
+        if found is not None:
+            is_tie = census.is_complete and reached.issuperset(chains.keys() & census.codes.keys())
+            are_all_trusted = all(chain.trusted_through >= chain.unguarded_through for chain in chains.values())
+            needs_quorum = census.is_permanent and len(set(census.codes.values())) == 1 and are_all_trusted
+            return found if (is_tie or has_waited_long) and not needs_quorum else None, Basis.FEWER
+        own = chains[replica.node]
+        is_everyone_here = reached.issuperset({*replica.membership.members} - replica.local_state.witnesses)
+        is_untrusted = own.unguarded_through > base.slot and extends(own, base)
+        if not (state.is_guarded and is_untrusted and (has_waited_long or is_everyone_here)):
+            return None, Basis.UNVERIFIED
+        point = Point(own.unguarded_through, own.digests[own.unguarded_through])
+        return Agreement(point, [replica.node]), Basis.UNVERIFIED
+
+    def _has_reached(self, node: NodeId) -> bool:
+        """Return whether ``node`` has applied the slot that the leader waits for."""
+        report = None if node == self._replica.node else self._members[node].report
+        return report is None or report.applied_through >= self._awaited_slot
+
+    def _set_rule(self, census: _Census, state: CodeState, now_s: float) -> None:
+        """Queue a change of the guard or of the code in force, if the voters' code calls for it."""
+        codes = Counter(census.codes.values())
+        entry: VerificationEntry | None = None
+        if not state.is_guarded:
+            entry = Guard() if census.is_permanent or codes.keys() != {state.in_force} else None
+        elif census.needed is not None and census.is_complete:
+            code, count = codes.most_common(1)[0]
+            has_quorum = count >= min(self._replica.membership.quorum_count, codes.total())
+            stays_guarded = census.is_permanent or len(codes) > 1
+            # An unguarded slot must be certified while the log still names the code that it was written for.
+            is_certified = census.chains[self._replica.node].unguarded_through <= state.certified_slot
+            if has_quorum and is_certified and (code != state.in_force or not stays_guarded):
+                entry = CodeInForce(code, stays_guarded)
+        if entry is not None and (entry != self._proposed_rule or now_s >= self._repeat_rule_at_s):
+            self._proposed_rule, self._repeat_rule_at_s = entry, now_s + REPEAT_S
+            self._queue(entry, now_s)
+
+    def _is_outnumbered(self, census: _Census, state: CodeState, now_s: float) -> bool:
+        """Return whether commands should wait until voters with the code in force have replaced their refuted states.
+
+        Otherwise this leader, whose code is not in force, would refute each of their snapshots with the next command.
+        """
+        is_short = census.needed is not None and census.needed < self._replica.membership.quorum_count
+        refuted = (node for node, code in census.codes.items() if code == state.in_force and node not in census.chains)
+        if not (is_short and self._code != state.in_force and any(refuted)):
+            self._outnumbered_since_s = None
+            return False
+        if self._outnumbered_since_s is None:
+            self._outnumbered_since_s = now_s
+        return now_s < self._outnumbered_since_s + self._options.verify_wait_s
+
+    # --- proposing ---
+
+    def _queue(self, entry: VerificationEntry, send_at_s: float) -> None:
+        if entry not in self._unsent:
+            self._unsent.append(entry)
+        self._send_at_s = min(self._send_at_s, send_at_s)
+
+    def _submit(self, now_s: float) -> bool:
+        """Submit the queued entries if they are due or can join a batch. Return False if the core's queue is full."""
+        replica, is_due = self._replica, now_s >= self._send_at_s
+        if not (self._unsent and (is_due or replica.submissions_waiting)):
+            return True
+        while self._unsent:
+            if replica.submit(msgspec.msgpack.encode(self._unsent[0]), frees_room=True) is not None:
+                self._send_at_s = now_s + RIDE_WAIT_S
+                self._repeat_at_s = now_s + REPEAT_S
+                return False
+            self._unsent.popleft()
+            self.has_proposed = True
+        self._send_at_s = math.inf
+        if is_due:
+            replica.end_batch_delay()
+        return True
+
+
+def _has_taken_effect(entry: VerificationEntry, state: CodeState) -> bool:
+    """Return whether a proposed change of the guard or of the code in force has taken effect."""
+    return state.is_guarded if entry == Guard() else entry == CodeInForce(state.in_force, state.is_guarded)

@@ -1,0 +1,74 @@
+"""Chooses the digest to certify from the nodes' reports. These are pure functions.
+
+Digests form a hash chain, so two nodes with one digest at a slot computed the same results up to that slot. Safety
+needs only two things of a certificate: it extends the previous one (V2), and a trusted node computed it (V4). The
+quorum decides whose results win, and makes it likely that they survive a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.messages import DigestChain
+
+
+class Point(NamedTuple):
+    """A slot and the state digest after it."""
+
+    slot: Slot
+    digest: bytes
+
+
+class Agreement(NamedTuple):
+    """A digest that may be certified, and the nodes that computed it."""
+
+    point: Point
+    nodes: list[NodeId]
+
+
+def agreed(
+    base: Point, chains: Mapping[NodeId, DigestChain], voters: Collection[NodeId], needed: int
+) -> Agreement | None:
+    """Return the newest certifiable digest above ``base`` on which at least ``needed`` voters agree.
+
+    The chains are tried as the reference in their order, so the caller puts the most complete one first.
+    """
+    for node in chains:
+        for agreement in _agreements(base, chains, node):
+            if sum(supporter in voters for supporter in agreement.nodes) >= needed:
+                return agreement
+    return None
+
+
+def best_trusted(base: Point, chains: Mapping[NodeId, DigestChain], preferred: Collection[NodeId]) -> Agreement | None:
+    """Break a tie: return a certifiable digest above ``base``, however few nodes computed it.
+
+    One that a node in ``preferred`` computed wins. After that the number of supporters decides, and then the order of
+    ``chains``.
+    """
+    newest = (next(_agreements(base, chains, node), None) for node in chains)
+    found = [agreement for agreement in newest if agreement is not None]
+    return max(found, key=lambda one: (any(node in preferred for node in one.nodes), len(one.nodes)), default=None)
+
+
+def _agreements(base: Point, chains: Mapping[NodeId, DigestChain], reference: NodeId) -> Iterator[Agreement]:
+    """Yield the digests of the node ``reference`` that may be certified after ``base``, newest first."""
+    digests = chains[reference].digests
+    if not extends(chains[reference], base):  # V2
+        return
+    matched = {node: _matched_through(chain, digests) for node, chain in chains.items()}
+    trusted_through = max(min(matched[node], chain.trusted_through) for node, chain in chains.items())
+    for slot in sorted(digests, reverse=True):
+        if base.slot < slot <= trusted_through:  # V4
+            yield Agreement(Point(slot, digests[slot]), [node for node in chains if matched[node] >= slot])
+
+
+def extends(chain: DigestChain, base: Point) -> bool:
+    """Return whether the node that reported ``chain`` is known to have computed the digest ``base``."""
+    return chain.base == base.digest or chain.digests.get(base.slot) == base.digest
+
+
+def _matched_through(chain: DigestChain, digests: Mapping[Slot, bytes]) -> Slot:
+    return max((slot for slot, digest in chain.digests.items() if digests.get(slot) == digest), default=BEFORE_LOG)

@@ -1,0 +1,302 @@
+"""Connects verified replies to the driver: holds replies back, answers the leader, and reacts to the ledger.
+
+``apply.ledger`` knows which results are verified. ``Certifier`` does the leader's work, and ``Recovery`` that of a node
+whose state was refuted. While all nodes run the code in force, this module costs one call per slot and one exchange of
+digests per heartbeat interval.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from replog.apply.executor import Outcome
+from replog.apply.ledger import Basis, CodeState, Refutation
+from replog.apply.submissions import holds_only_verification
+from replog.errors import StateDiverged
+from replog.node.clients.position import NodePosition
+from replog.node.clients.registry import Clients
+from replog.node.event_log import EventLog
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.messages import (
+    AcceptedSlot,
+    CompareReply,
+    CompareRequest,
+    DigestReport,
+    DigestRequest,
+    Outbound,
+    VerificationMessage,
+)
+from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
+
+from .certifier import Certifier, Send
+from .recovery import Recovery
+
+_AT_ONCE: Final = -math.inf
+
+
+def divergence_error(slot: Slot, digest: str, other: str) -> StateDiverged:
+    """Return the error that stops a node whose state differs from a quorum's although it runs the same code."""
+    return StateDiverged(
+        f"this replica's state differs from the others' at slot {slot} (digest {digest}, theirs {other}). Possible "
+        "causes: the state machine is not deterministic; its code, a library, the Python version or a [sessions] "
+        "setting differs between nodes; a command needed more memory than some nodes have; this node's stored state is "
+        "corrupt; or disks were rolled back to an earlier snapshot."
+    )
+
+
+class Verifier:
+    """Runs verified replies on one node. It does nothing before cluster version 10, or without a code fingerprint.
+
+    The driver calls ``step`` when ``due_s`` has passed: before it takes the core's effects, and after applying.
+
+    Args:
+        send: Sends messages to peers.
+        deliver: Sends the outcomes of a slot to the clients.
+        pause_submissions: Holds the clients' commands back, or lets them go on.
+        hurry: Makes the node apply the slots up to the given one without delay.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        clients: Clients,
+        options: NodeOptions,
+        log: EventLog,
+        *,
+        send: Send,
+        deliver: Callable[[Slot, Sequence[Outcome]], None],
+        pause_submissions: Callable[[bool], None],
+        hurry: Callable[[Slot], None],
+    ) -> None:
+        self._replica, self._position, self._clients = replica, position, clients
+        self._options, self._log = options, log
+        self._send, self._deliver, self._pause_submissions = send, deliver, pause_submissions
+        self._hurry = hurry
+        self._applier = position.applier
+        self.code = self._applier.code
+        """This node's code fingerprint."""
+        self.recovery = Recovery(replica, options, self.code, send, log)
+        self._certifier: Certifier | None = None
+        self._state = self._applier.code_state
+        self._is_refuted = False
+        self._withheld: deque[tuple[Slot, Sequence[Outcome]]] = deque()
+        self._messages: list[tuple[NodeId, VerificationMessage]] = []
+        self._request: tuple[NodeId, DigestRequest] | None = None
+        """The leader's request that is not fully answered yet."""
+        self._is_report_overdue = False
+        self._in_force_at_leader = ""
+        self._is_asked = False
+        self._stop_slot: Slot | None = None
+        """The applied slot at the moment when the node began to stop."""
+        self._is_watching = False
+        """Whether each applied slot calls for a ``step``."""
+        self.is_guarding = False
+        """Whether this node leads while replies are guarded, so that the driver must call ``on_chosen``."""
+        self.due_s = _AT_ONCE if self.code else math.inf
+        self.deadline_s = math.inf
+        """The time at which the driver must wake up for ``step``."""
+        replica.verification_listener = self._on_message
+
+    @property
+    def is_active(self) -> bool:
+        """Whether certificates, and not the peers' heartbeats, decide if this node's state is right."""
+        return bool(self.code) and (self._state is not None or self._is_asked)
+
+    # --- events ---
+
+    def wake(self) -> None:
+        """Make ``step`` due, because something that it depends on has changed."""
+        if self.code:
+            self.due_s = _AT_ONCE
+
+    def _on_message(self, sender: NodeId, message: VerificationMessage) -> None:
+        if self.code:
+            self._messages.append((sender, message))
+            self.due_s = _AT_ONCE
+
+    def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
+        if self._certifier is not None:
+            self._certifier.on_peer_opened(peer, now_s)
+            self.wake()
+
+    def on_chosen(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
+        """Ask for digests before this leader applies newly chosen slots, unless they hold only certificates."""
+        certifier, state = self._certifier, self._state
+        if certifier and state and not all(holds_only_verification(record.value) for record in records):
+            certifier.on_chosen(state, now_s)
+
+    def on_applied(self, outcomes: Sequence[Outcome]) -> None:
+        """Deliver the outcomes of the slot that was just applied, or hold them until the slot is verified (V3)."""
+        applier = self._applier
+        slot = applier.applied_through
+        if applier.verified_through == slot and applier.code_state is self._state and not self._is_watching:
+            self._deliver(slot, outcomes)
+            return
+        self.wake()
+        self._is_watching = True
+        self._follow_ledger(applier.code_state)
+        if applier.refutation is not None:
+            return
+        withheld, verified_through = self._withheld, applier.verified_through
+        while withheld and withheld[0][0] <= verified_through:
+            self._deliver(*withheld.popleft())
+        self._clients.reads.release_verified()
+        if slot <= verified_through:
+            self._deliver(slot, outcomes)
+        elif self._replica.is_leading or any(self._clients.is_awaited(key) for key, _, _ in outcomes):
+            withheld.append((slot, outcomes))
+
+    def on_state_replaced(self) -> None:
+        """Continue with the applier of an installed snapshot. Results of the previous state may have been wrong."""
+        self._applier = self._position.applier
+        self._state, self._is_refuted = self._applier.code_state, False
+        self._drop_withheld()
+        self.recovery.on_state_replaced()
+        self.wake()
+
+    def _drop_withheld(self) -> None:
+        self._withheld.clear()
+        self._clients.reads.refuse_unverified()
+
+    # --- stopping ---
+
+    def prepare_to_stop(self) -> None:
+        """Certify the applied slots without waiting for the next heartbeat."""
+        self._stop_slot = self._applier.applied_through
+        if self._certifier is not None:
+            self._certifier.ask_now()
+        self.wake()
+
+    @property
+    def is_ready_to_stop(self) -> bool:
+        """Whether the slots before ``prepare_to_stop`` are safe from a change of code, or waiting would not help.
+
+        They are safe once the state is flushed or can be flushed, and a leader has certified them.
+        """
+        applier, replica, state, slot = self._applier, self._replica, self._state, self._stop_slot
+        if not self.code or state is None or applier.refutation is not None or applier.is_bare:
+            return True
+        if slot is None:
+            return False
+        is_connected = replica.membership.is_quorum({replica.node, *replica.peers_connected})
+        if replica.leader is None or not is_connected:
+            return True
+        can_flush = not state.is_guarded and applier.verified_through == applier.applied_through
+        is_certified = self._certifier is None or state.certified_slot >= min(slot, self._certifier.newest_effective)
+        return (can_flush or applier.durable_through >= slot) and is_certified
+
+    # --- steps ---
+
+    def step(self, now_s: float) -> bool:
+        """Handle the queued messages and expired timers. Return whether the Paxos core has new work.
+
+        Raises:
+            StateDiverged: A quorum that runs this node's code has certified another state.
+        """
+        applier, state = self._applier, self._state
+        refutation = applier.refutation
+        if refutation is not None:
+            self._clients.reads.refuse_waiting()
+        has_work = refutation is not None and not self._is_refuted
+        if refutation is not None and has_work:
+            self._on_refuted(refutation, now_s)
+        elif refutation is None and state is not None and state.in_force == self.code:
+            self.recovery.on_code_in_force()
+        certifier = self._follow_ballot(now_s)
+        messages, self._messages = self._messages, []
+        for sender, message in messages:
+            self._handle(sender, message, now_s)
+        if self._request is not None:
+            self._report(*self._request)
+        if certifier is not None and state is not None:
+            certifier.is_stopping = self._stop_slot is not None
+            certifier.step(applier, state, now_s)
+        self._pause_submissions(certifier is not None and certifier.is_paused)
+        if self.recovery.deadline_s < math.inf:
+            has_work |= self.recovery.step(now_s, is_in_force=self._in_force_at_leader == self.code)
+        is_guarded = state is not None and state.is_guarded
+        self.is_guarding = certifier is not None and is_guarded and self._replica.is_leading
+        is_waiting = applier.verified_through < applier.applied_through
+        self._is_watching = is_guarded or is_waiting or self._request is not None
+        self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
+        self.due_s = _AT_ONCE if certifier is not None and certifier.has_unsent else self.deadline_s
+        return has_work or (certifier is not None and certifier.has_proposed)
+
+    def _follow_ballot(self, now_s: float) -> Certifier | None:
+        """Start a certifier for each ballot of this node, and end it with the ballot."""
+        replica = self._replica
+        if self._state is None or replica.role is Role.FOLLOWING:
+            self._certifier = None
+        elif self._certifier is None or self._certifier.ballot != replica.promise:
+            self._certifier = Certifier(replica, self._options, self.code, self._send, now_s)
+            self._certifier.guard_own_batches(self._state)
+        return self._certifier
+
+    def _follow_ledger(self, state: CodeState | None) -> None:
+        """Log what the last slot has changed."""
+        before, self._state = self._state, state
+        if state is None or before is None or state is before or not self.code:
+            return
+        if state.in_force != before.in_force:
+            self._log.info("code_in_force", code=state.in_force, own_code=self.code)
+        if state.is_guarded and not before.is_guarded:
+            self._log.info("guard_on", slot=self._applier.applied_through, code_in_force=state.in_force)
+        elif before.is_guarded and not state.is_guarded and before.in_force:
+            self._log.info("guard_off", slot=self._applier.applied_through, code_in_force=state.in_force)
+        if state.basis is Basis.UNVERIFIED and state.certified_slot != before.certified_slot:
+            self._log.warning(
+                "slots_unverified",
+                first_slot=before.certified_slot + 1,
+                last_slot=state.certified_slot,
+                code_in_force=before.in_force,
+            )
+
+    def _on_refuted(self, refutation: Refutation, now_s: float) -> None:
+        if not refutation.is_explained:
+            digest, other = refutation.digest.hex(), refutation.certified_digest.hex()
+            self._log.warning("state_diverged", slot=refutation.last_slot, digest=digest, other=other)
+            raise divergence_error(refutation.last_slot, digest, other)
+        self._is_refuted = True
+        self._drop_withheld()
+        self.recovery.on_refuted(self._applier, refutation, now_s)
+
+    def _handle(self, sender: NodeId, message: VerificationMessage, now_s: float) -> None:
+        match message:
+            case DigestRequest():
+                self._is_asked, self._in_force_at_leader = True, message.code_in_force
+                self._is_report_overdue = self._request is not None
+                self._request = sender, message
+                if message.is_urgent:
+                    self._hurry(message.chosen_through)
+            case DigestReport():
+                if self._certifier is not None:
+                    self._certifier.on_report(sender, message, now_s)
+            case CompareRequest():
+                applier = self._applier
+                if applier.refutation is None and (result := applier.first_difference(message.hashes)) is not None:
+                    self._send([Outbound(sender, CompareReply(self.code, result))])
+            case CompareReply():
+                self.recovery.on_reply(sender, message)
+
+    def _report(self, leader: NodeId, request: DigestRequest) -> None:
+        """Send this node's digests once it has applied the slots that the leader asks about.
+
+        A node that lags also answers when a second request arrives, to show its code and its progress.
+        """
+        applier = self._applier
+        has_state = not applier.is_bare and applier.refutation is None and not self._replica.local_state.is_witness
+        is_final = not has_state or applier.applied_through >= request.chosen_through
+        if not (is_final or self._is_report_overdue):
+            return
+        self._request, self._is_report_overdue = None if is_final else self._request, False
+        chain = applier.digest_chain(()) if has_state else None
+        report = DigestReport(
+            request.ballot, request.number, self.code, self._options.verify_always, applier.applied_through, chain
+        )
+        self._send([Outbound(leader, report)])

@@ -296,7 +296,7 @@ class LocalCluster:
             for name in names:
                 self._check_alive(name)
             if anyio.current_time() > deadline_s:
-                raise Unavailable(f"{silent[0]} does not answer after {timeout_s:.0f} s. {self._log_tails()}")
+                raise Unavailable(f"replica {silent[0]} does not answer after {timeout_s:.0f} s. {self._log_tails()}")
             await anyio.sleep(_POLL_INTERVAL_S)
 
     def _check_alive(self, name: str) -> None:

@@ -94,8 +94,8 @@ def parse_members(texts: list[str]) -> dict[NodeId, str]:
             raise ConfigError(f"member {node_name(node)}: {error}") from None
         if list(members.values()).count(address) > 1:
             raise ConfigError(
-                f"duplicate address for member {node_name(node)}: another one has {address} too; give each node its "
-                "own address."
+                f"duplicate address for member {node_name(node)}: another member also has {address}; give each node "
+                "its own address."
             )
     return dict(sorted(members.items()))
 

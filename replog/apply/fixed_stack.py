@@ -32,8 +32,8 @@ from contextvars import Context
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
+from replog.process.dedicated import is_process_dedicated
 from replog.process.fork import end_child
-from replog.process.host import is_process_dedicated
 
 FRAMES = 1000
 """The number of frames that a call may use before Python raises RecursionError."""

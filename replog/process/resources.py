@@ -19,7 +19,7 @@ from typing import Final
 from replog.errors import Lacking
 
 from .cgroup import memory_limit_bytes
-from .host import is_process_dedicated
+from .dedicated import is_process_dedicated
 
 FILES_RESERVE: Final = 64
 """Descriptors reserved for the stores, their jobs, DNS lookups, logging and recording, beyond those open at startup."""

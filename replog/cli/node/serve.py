@@ -65,7 +65,7 @@ def serve(
         record_bytes_max: The size limit of the trace. Half holds the start of the run, and half the most recent events.
     """
     from replog.config import load_config
-    from replog.process.host import dedicate_process
+    from replog.process.dedicated import dedicate_process
 
     write_no_core_dumps()
     dedicate_process()

@@ -219,9 +219,9 @@ class StateMachine(abc.ABC):
     def apply(self, state: Any, command: Command) -> bytes:
         """Execute one command and return its reply, of at most 8 MiB.
 
-        The writes and the reply must depend only on ``state`` and ``command`` (``docs/PROTOCOL.md``, "What a state
-        machine may depend on"). If the method raises any exception, the command fails on every replica, its writes are
-        rolled back, and the client gets ``CommandFailed``.
+        The writes and the reply must depend only on ``state`` and ``command`` (see
+        ``docs/guide/state-machines.md``). If the method raises any exception, the command fails on every replica, its
+        writes are rolled back, and the client gets ``CommandFailed``.
 
         Args:
             state: The replicated state, including the writes of all earlier commands. An override annotates it as

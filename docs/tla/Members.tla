@@ -1,6 +1,6 @@
 ------------------------------ MODULE Members ------------------------------
-(* The changes of members of docs/PROTOCOL.md (M1-M7, M11, CAS) over its      *)
-(* Multi-Paxos (P1-P9), and a node that loses its disk.                       *)
+(* Membership changes (M1-M7, M11, CAS in docs/internals/reconfiguration.md)  *)
+(* over Multi-Paxos (P1-P9), and a node that loses its disk.                  *)
 (*                                                                            *)
 (* What is said is never taken back: a lost message is one that nobody reads, *)
 (* a late or a doubled one is read later, or again.  So messages are not kept *)

@@ -12,7 +12,7 @@ Where to start reading:
 - A retried command can be chosen twice. The session table in ``replog/apply/sessions.py`` makes it run only once.
 
 In Raft's terms, a slot is a log index, a ballot is a term, and chosen means committed. Rule numbers such as P1 and M3
-refer to docs/PROTOCOL.md.
+refer to docs/internals/protocol.md and docs/internals/reconfiguration.md.
 
 This package does no I/O, reads no clock, writes no log messages and has no randomness of its own. It imports only
 attrs, msgspec and I/O-free standard modules, which ``tests/repository/test_architecture.py`` checks.

@@ -3,8 +3,8 @@
 The surviving logs are evaluated like the promises of phase 1, by the same code (``replication.promises``), but they may
 not be a quorum. If the lost voters were fewer than a quorum, a survivor took part in every decision and nothing is lost
 (P4). Otherwise the lost voters may have chosen values on their own: a slot that no survivor has is lost, and a
-surviving value may be older than the chosen one. The cluster then cannot simply continue (docs/PROTOCOL.md, "A lost
-quorum").
+surviving value may be older than the chosen one. The cluster then cannot simply continue (see "Disaster
+recovery" in docs/internals/reconfiguration.md).
 
 A membership change in an open slot may have been chosen too, and its voters may have continued without any survivor.
 The same test therefore applies to the new voters.

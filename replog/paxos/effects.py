@@ -63,7 +63,8 @@ class ReceivedChunk(msgspec.Struct, frozen=True, gc=False):
     """A request to store one chunk of an incoming snapshot. The driver then calls ``Replica.on_chunk_stored``.
 
     A chunk at position 0 starts a new snapshot. After the last chunk, the driver durably replaces the state, durably
-    compacts the log up to the snapshot's slot, and calls ``Replica.on_state_installed`` (docs/STATE.md, "Installing").
+    compacts the log up to the snapshot's slot, and calls ``Replica.on_state_installed`` (see "Installing a
+    snapshot" in docs/internals/state-storage.md).
     If it has already applied that slot, it calls ``on_state_skipped`` instead.
     """
 

@@ -17,9 +17,9 @@ from replog.client.core.connection_state import TRANSITIONS, Event, State
 
 from .imports import ROOT, files, module_of
 
-PAGE = ROOT / "docs/ARCHITECTURE.md"
+PAGE = ROOT / "docs/internals/architecture.md"
 PACKAGES_HEAD = "| package | purpose |\n|---|---|\n"
-CONNECTION_HEAD = f"| what happens | {' | '.join(f'`{state.name}`' for state in State)} |\n|---{'|---' * len(State)}|\n"
+CONNECTION_HEAD = f"| event | {' | '.join(f'`{state.name}`' for state in State)} |\n|---{'|---' * len(State)}|\n"
 _FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
 
 
@@ -49,7 +49,8 @@ def connection_table() -> str:
 
 
 PAGES: dict[Path, dict[str, Callable[[], str]]] = {
-    PAGE: {PACKAGES_HEAD: packages_table, CONNECTION_HEAD: connection_table},
+    PAGE: {PACKAGES_HEAD: packages_table},
+    ROOT / "docs/internals/networking.md": {CONNECTION_HEAD: connection_table},
 }
 """The generated tables of each page, keyed by their header rows."""
 

@@ -22,7 +22,5 @@ def test_every_module_has_a_summary() -> None:
 
 
 def test_the_architecture_page_lists_the_public_modules() -> None:
-    (line,) = [
-        line for line in PAGE.read_text().splitlines() if line.startswith("A program that is built on the library")
-    ]
+    (line,) = [line for line in PAGE.read_text().splitlines() if line.startswith("The public modules are")]
     assert {name for name in PUBLIC if f"`{name}`" in line} == PUBLIC

@@ -1,4 +1,4 @@
-"""What the pages for contributors name is there, and they name all of it: files, versions, checkers, planted bugs."""
+"""The pages for contributors list every rule, pitfall, layer, format version and checker of the code."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from .test_layers import LAYERS
 PITFALL = re.compile(r"^\| (\d+) \|(.*)\|$", re.MULTILINE)
 
 
-def test_every_pitfall_is_caught_by_what_is_there() -> None:
-    """The numbers have no holes; stories and planted bugs exist, and each bug repeats the mistake it stands beside."""
+def test_every_pitfall_names_existing_scenarios_and_mutants() -> None:
+    """The numbers have no gaps, the scenarios and mutants exist, and each mutant cites the pitfall of its row."""
     bugs = {mutant.name: mutant.pitfall for mutant in MUTANTS}
-    rows = PITFALL.findall((ROOT / "docs/PITFALLS.md").read_text())
+    rows = PITFALL.findall((ROOT / "docs/internals/pitfalls.md").read_text())
     assert [int(number) for number, _ in rows] == list(range(1, len(rows) + 1))
     for number, row in rows:
         cells = [cell.strip() for cell in row.split("|")]
@@ -29,28 +29,25 @@ def test_every_pitfall_is_caught_by_what_is_there() -> None:
             assert bugs[bug] == int(number), bug
 
 
-def test_every_planted_bug_repeats_a_pitfall_that_is_told() -> None:
-    """A number of the catalogue can be looked up."""
-    told = {int(number) for number, _ in PITFALL.findall((ROOT / "docs/PITFALLS.md").read_text())}
-    assert {mutant.pitfall for mutant in MUTANTS} <= told | {0}
+def test_every_mutant_cites_a_documented_pitfall() -> None:
+    documented = {int(number) for number, _ in PITFALL.findall((ROOT / "docs/internals/pitfalls.md").read_text())}
+    assert {mutant.pitfall for mutant in MUTANTS} <= documented | {0}
 
 
-def test_every_rule_that_the_code_cites_is_told() -> None:
-    """Of the protocol (P), the members (M) and the journal (J): in bold, or at the head of a row or a section."""
-    pages = (ROOT / "docs/PROTOCOL.md").read_text() + (ROOT / "docs/STORAGE.md").read_text()
-    told = set(re.findall(r"(?:\*\*|^\| |^#+ )([PMJ]\d+)\b", pages, re.MULTILINE))
-    cited = {rule for path in files("replog") for rule in re.findall(r"\b[PMJ]\d\d?\b", path.read_text())}
-    assert cited <= told
+def test_every_rule_that_the_code_cites_is_documented() -> None:
+    """A rule is defined in a heading, in bold text or in the first cell of a table row."""
+    pages = "".join(page.read_text() for page in ROOT.glob("docs/internals/*.md"))
+    documented = set(re.findall(r"(?:\*\*|^\| |^#+ )([PMWJ]\d+)\b", pages, re.MULTILINE))
+    cited = {rule for path in files("replog") for rule in re.findall(r"\b[PMWJ]\d\d?\b", path.read_text())}
+    assert cited <= documented
 
 
-def test_the_floors_are_drawn_as_they_are_held() -> None:
-    """From the top down, each with its number."""
-    drawn = re.findall(r"^ +\d+   (\w[\w ]*)$", (ROOT / "docs/ARCHITECTURE.md").read_text(), re.MULTILINE)
-    assert [tuple(floor.split()) for floor in reversed(drawn)] == list(LAYERS[:-1])
+def test_the_architecture_page_shows_the_enforced_layers() -> None:
+    drawn = re.findall(r"^ +\d+   (\w[\w ]*)$", (ROOT / "docs/internals/architecture.md").read_text(), re.MULTILINE)
+    assert [tuple(layer.split()) for layer in reversed(drawn)] == list(LAYERS[:-1])
 
 
 def test_every_version_of_a_format_has_its_row() -> None:
-    """Whoever changes a format finds what to raise, and there is nothing to raise that is not told."""
     rows = re.findall(r"^\|[^|]+\| `(\w+)` in `([\w/.]+)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
     constants = {
         (name, str(path.relative_to(ROOT)))
@@ -62,7 +59,7 @@ def test_every_version_of_a_format_has_its_row() -> None:
 
 
 def checkers() -> Iterator[str]:
-    """Whatever the simulator's functions are given for a ``checker``."""
+    """Yield every literal that the simulator passes as a ``checker`` argument."""
     trees = [ast.parse(path.read_text()) for path in (ROOT / "replog/sim").rglob("*.py")]
     nodes = [node for tree in trees for node in ast.walk(tree)]
     places = {"Violation": 0}
@@ -76,9 +73,14 @@ def checkers() -> Iterator[str]:
             yield from (given.value for given in node.args[at : at + 1] if isinstance(given, ast.Constant))
 
 
-@pytest.mark.parametrize("page", ["docs/SIMULATOR.md", "docs/DEBUGGING.md"])
-def test_a_page_tells_every_checker(page: str) -> None:
-    """Whoever is told of a violation finds what it means, and where to look."""
-    table = (ROOT / page).read_text().partition("\n| checker |")[2].partition("\n\n")[0]
-    told = [name for cell in re.findall(r"^\| ([^|-]+) \|", table, re.MULTILINE) for name in cell.split(", ")]
-    assert sorted(told) == sorted(set(checkers()))
+def test_the_verification_page_lists_every_checker() -> None:
+    table = (ROOT / "docs/internals/verification.md").read_text().partition("\n| checker |")[2].partition("\n\n")[0]
+    documented = [name for cell in re.findall(r"^\| ([^|-]+) \|", table, re.MULTILINE) for name in cell.split(", ")]
+    assert sorted(documented) == sorted(set(checkers()))
+
+
+@pytest.mark.parametrize("page", ["architecture", "verification"])
+def test_paths_relative_to_the_package_exist(page: str) -> None:
+    names = re.findall(r"`((?!replog/|tests/)\w+/[\w/]+\.py)`", (ROOT / f"docs/internals/{page}.md").read_text())
+    assert names
+    assert not [name for name in names if not (ROOT / "replog" / name).exists()]

@@ -12,7 +12,6 @@ from .reference import commands
 from .reference.markdown import anchor
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("shop_sm/**/*.md")])
-PAGES = [page for page in PAGES if page.parent.name != "docs" or not page.stem.isupper()]  # these are being replaced
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 
@@ -29,8 +28,6 @@ def exists(target: str, page: Path) -> bool:
     """Return whether the file that ``target`` names relative to ``page`` exists, and has the heading it names."""
     name, _, fragment = target.partition("#")
     path = page.parent / name if name else page
-    if path.parent.name == "internals" and (ROOT / "docs/PROTOCOL.md").exists():
-        return True  # the internals pages replace that one
     if not path.exists() or not fragment:
         return path.exists()
     return fragment in map(anchor, re.findall(r"^#+ (.+)$", prose(path), re.MULTILINE))
@@ -78,3 +75,13 @@ def test_the_pages_that_the_code_names_exist() -> None:
         if not exists(target, ROOT / "README.md")
     ]
     assert not missing
+
+
+def test_the_sections_that_messages_name_exist() -> None:
+    """A message refers to a section as: "heading" in docs/page.md."""
+    text = "".join(path.read_text() for path in files("replog"))
+    named = set(re.findall(r'"([\w ]+)" in `*(docs/[\w/-]+\.md)', text))
+    assert named
+    assert not [
+        (heading, page) for heading, page in named if not exists(f"{page}#{anchor(heading)}", ROOT / "README.md")
+    ]

@@ -231,7 +231,8 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
     if is_first_release(config.data_dir):
         yield (
             f"{config.data_dir} was written by the first release of replog. Starting the node migrates it, and that "
-            'release cannot open it afterwards; see "Upgrade from the first release" in docs/OPERATING.md.'
+            "release cannot open it afterwards, so copy it first; "
+            'see "Upgrade from the first release" in docs/operate/upgrade.md.'
         )
     own = _own_address(config)
     is_exempt = not config.insecure and began_in_first_release(config.data_dir)

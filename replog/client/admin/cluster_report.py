@@ -178,7 +178,7 @@ def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
 
     The caller shows this advice instead of all other advice. For any other cluster, return an empty list.
     """
-    section = 'see "a majority was formatted again" in docs/OPERATING.md'
+    section = 'see "a majority was formatted again" in docs/operate/disaster-recovery.md'
     if rivals := " and ".join(member.node for member in standing.rivals):
         return [
             f"stop the clients and keep every data directory: {rivals} may hold the only copy of acknowledged "
@@ -440,11 +440,14 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     steps = [*_refusals(members)]
     if _contradictions(members):
         steps.append(
-            "pause the clients, keep every data directory, "
-            'and see "the replicas contradict each other" in docs/OPERATING.md.'
+            "pause the clients, keep every data directory, and start any voter that is down; "
+            'see "the replicas contradict each other" in docs/operate/disaster-recovery.md.'
         )
     elif _divergences([member for member in members if member.up]):
-        steps.append(f'see "a replica diverged" in docs/OPERATING.md: {_divergence_advice(standing)}.')
+        steps.append(
+            "check that every node runs the same, deterministic state machine "
+            f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(standing)}.'
+        )
     if len(silent) == len(members):
         steps.append(
             "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, the "
@@ -452,13 +455,14 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
         )
     elif down:
         steps.append(
-            f"check {', '.join(f'{_label(member)} ({member.problem})' for member in down)}. If a disk is lost, see "
-            '"replace a dead node" in docs/OPERATING.md; never `replog init` a node again.'
+            f"check {', '.join(f'{_label(member)} ({member.problem})' for member in down)}. If a disk is lost, "
+            "run `replog join --replace`, never `replog init`; "
+            'see "replace a dead node" in docs/operate/membership.md.'
         )
     if hanging:
         steps.append(
             f"{', '.join(hanging)} {HANGS}: the process or its disk hangs. Check that disk and the end of the node's "
-            'log before replacing anything; see "a node is down" in docs/OPERATING.md.'
+            'log before replacing anything; see "a node hangs" in docs/operate/troubleshooting.md.'
         )
     steps += _route_steps(members)
     steps += [f"start {member.node}, or remove it: `replog member remove {member.node}`." for member in unstarted]
@@ -466,13 +470,16 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
         if member.up and not member.is_voting and member.is_voter:
             why = member.problem or "its disk is not trusted"
             steps.append(f"{member.node} has stopped voting: {why}; {standing.recovery_advice(member)}.")
-    steps += [f'{what}: {why}; see "a link is missing" in docs/OPERATING.md.' for what, why in _lost_links(standing)]
+    steps += [
+        f'{what}: {why}; see "two nodes cannot connect" in docs/operate/troubleshooting.md.'
+        for what, why in _lost_links(standing)
+    ]
     if not all(member.is_clock_right for member in members):
-        steps.append('set the clocks right (chrony, ntpd) and see "a clock is wrong" in docs/OPERATING.md.')
+        steps.append('correct the clocks (chrony, ntpd); see "a clock is wrong" in docs/operate/troubleshooting.md.')
     elif ahead_ms := max((member.log_time_ahead_ms for member in members), default=0):
         steps.append(
             f"log time is {format_span(ahead_ms)} ahead of the clocks: if the clocks are correct now, they catch up "
-            f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/OPERATING.md.'
+            f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/operate/troubleshooting.md.'
         )
     if standing.leader is None and standing.spare >= 0 and not standing.word[0]:
         steps.append(
@@ -516,7 +523,10 @@ def _refusals(members: Sequence[MemberReport]) -> Iterator[str]:
     refusing = [member for member in members if member.is_refusing]
     for why in dict.fromkeys(member.problem for member in refusing):
         who = " and ".join(_label(member) for member in refusing if member.problem == why)
-        yield f'{who} cannot be queried: {why.rstrip(".")}; see "whoever asks is refused" in docs/OPERATING.md.'
+        yield (
+            f"{who} cannot be queried: {why.rstrip('.')}; "
+            'see "a node refuses the client" in docs/operate/troubleshooting.md.'
+        )
 
 
 def _route_steps(members: Sequence[MemberReport]) -> Iterator[str]:

@@ -217,7 +217,10 @@ class QuorumAnalysis:
         if voter.awaited_peers:
             return f"wait a few seconds, and start or resume {' and '.join(voter.awaited_peers)}"
         if voter.is_doubted:
-            return "see `memory_doubted` in docs/OPERATING.md"
+            return (
+                "restore its connection to that peer, or run `replog rejoin` if the peer is gone; "
+                'see "a disk was rolled back" in docs/operate/troubleshooting.md'
+            )
         if self.spare >= 0:
             return "stop it and run `replog rejoin` on its directory"
         abstaining = sum(one.up and one.is_voter and not (one.is_voting or one.is_doubted) for one in self.members)

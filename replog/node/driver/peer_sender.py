@@ -1,6 +1,6 @@
 """Send messages to peers: immediately, after a short delay, or once the write that they depend on is durable.
 
-A message that depends on a log write is sent only after that write is durable (P1, PITFALLS 5, 6).
+A message that depends on a log write is sent only after that write is durable (P1, pitfalls 5 and 6).
 
 At low load, a command is sent immediately only to the voters that its quorum needs, because the others would just
 compete for CPUs and disks. Their messages are buffered for ``thrift_s`` (5 ms) and leave with the next driver

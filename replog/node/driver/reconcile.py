@@ -1,8 +1,9 @@
 """Reconcile the positions of the log store and the state store at startup, in production and in the simulator.
 
 The state may be ahead of the log's ``chosen_through``, which is only a hint written with the next transaction. A crash
-may also occur after a snapshot is installed but before the log's compaction point follows (docs/STATE.md,
-"Installing"). The state may be behind the log's first slot if an operator removed a corrupt state.
+may also occur after a snapshot is installed but before the log's compaction point follows (see "Installing a
+snapshot" in docs/internals/state-storage.md). The state may be behind the log's first slot if an operator removed a
+corrupt state.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Limits on log compaction in a cluster with witnesses, which are voters that store the log but no state.
 
 Without witnesses, a snapshot can replace all slots below it. A witness can neither lead nor send a snapshot, so its log
-is all that it contributes to a quorum. Invariants (docs/PROTOCOL.md, "Witnesses"):
+is all that it contributes to a quorum. Invariants (docs/internals/reconfiguration.md, "Witnesses"):
 
 - W1: A witness keeps a slot until every full voter has it durably. So any surviving member of a slot's quorum has
   either the slot or a state that includes it.

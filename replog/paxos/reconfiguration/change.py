@@ -1,7 +1,7 @@
 """Proposes membership changes, switches a node to a new membership, and handles messages from non-members.
 
 A change is a stop-sign: the last value that the old voters choose. The new voters choose from the next slot on, after
-an immediate election. Invariants (docs/PROTOCOL.md, "Membership"):
+an immediate election. Invariants (docs/internals/reconfiguration.md):
 
 - A ballot, its votes and its reads belong to one membership and end with it (M2, M5, M13).
 - Removed members are notified.

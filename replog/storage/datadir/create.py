@@ -32,7 +32,7 @@ def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[
 
     Run it for each node on that node's machine, with the same ``members`` and ``cluster``. If a node loses its
     directory, do not format a new one under the same name: the node would forget its promises. Replace it with a new
-    node instead (see "replace a dead node" in ``docs/OPERATING.md``).
+    node instead (see "replace a dead node" in ``docs/operate/membership.md``).
 
     Args:
         path: The directory, which must be empty or absent. Only its owner gets access.

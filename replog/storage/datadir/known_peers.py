@@ -61,7 +61,7 @@ class KnownPeers:
             return (
                 f"{node_name(node)} has another incarnation ({incarnation.hex()[:8]}) than the one this cluster knows "
                 f"({known.hex()[:8]}): its data directory was reformatted, so it has lost its promises and votes. "
-                'See "replace a dead node" in docs/OPERATING.md'
+                'Use `replog join --replace` instead; see "replace a dead node" in docs/operate/membership.md'
             )
         return ""
 

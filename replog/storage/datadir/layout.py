@@ -80,7 +80,10 @@ _WRONG_PLACE: Final = (
 _NO_ROOM = "its disk is full. Free some space, then run the command again."
 _HALF_RESTORED = "a restore into this directory was interrupted; run the same restore command again."
 _RESTORE_NEEDS_EMPTY = "A restore needs an empty directory; specify an empty or new one."
-_REPLACE = 'keep the directory for inspection and see "replace a dead node" in docs/OPERATING.md'
+_REPLACE = (
+    "keep the directory for inspection and replace the node with `replog join --replace` "
+    '(see "replace a dead node" in docs/operate/membership.md)'
+)
 
 
 def format_directory(
@@ -304,7 +307,7 @@ def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
         raise Refused(
             f"{path} has a log but no {IDENTITY_FILE} file: formatting was interrupted, or the file was lost. If the "
             "node never ran, remove the directory and format it again; otherwise "
-            'see "replace a dead node" in docs/OPERATING.md.'
+            f"{_REPLACE}."
         )
     if names:
         raise Refused(f"{path} is not empty (it has {', '.join(names[:3])}); specify an empty or new directory.")

@@ -53,7 +53,8 @@ _NEW_MAP_BYTES: Final = 16 * 2**20
 
 UNUSABLE_LOG_ADVICE: Final = (
     "the node can't start from it, and never starts with an empty log instead. Keep the directory for inspection "
-    '(`replog verify` gives details) and replace the node: see "replace a dead node" in docs/OPERATING.md'
+    "(`replog verify` gives details) and replace the node with `replog join --replace`; "
+    'see "replace a dead node" in docs/operate/membership.md'
 )
 
 

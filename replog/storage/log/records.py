@@ -3,8 +3,8 @@
 LMDB has no checksums, so it would return a flipped bit as data. Each checksum here covers the record's kind, key and
 contents. A corrupt or misplaced record can thus be told from an absent one (P10).
 
-Records that every transaction writes have fixed big-endian layouts; the rest use msgpack. ``docs/STORAGE.md`` has
-diagrams.
+Records that every transaction writes have fixed big-endian layouts; the rest use msgpack.
+``docs/internals/log-storage.md`` has diagrams.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ def write_history(path: Path, machine: StateMachine, command: Callable[[random.R
             kind, number = chance.random(), chance.choice(numbers[-4:] or [0])
             session = applier._sessions.get(number)
             if kind < 0.15 or slot < 4:
-                is_retry = applier.commands_applied > 0  # see "Limits of the replay" in docs/STORAGE.md
+                is_retry = applier.commands_applied > 0  # see "Limits of the replay" in docs/internals/log-storage.md
                 submissions.append(
                     OpenSession(bytes([chance.randrange(12)]) * 16 if is_retry else chance.randbytes(16))
                 )

@@ -48,7 +48,7 @@ async def recorded_cluster(folder: Path, settings: Mapping[str, object] = {}) ->
 
 
 def bytes_of(record: Path) -> bytes:
-    """Everything in a record, unpacked; frame by frame, as docs/DEBUGGING.md says."""
+    """Unpack every frame of a trace, following the format in docs/internals/verification.md."""
     data = record.read_bytes()
     at, unpacked = data.index(b"\n") + 1, b""
     while len(data) >= at + 8:

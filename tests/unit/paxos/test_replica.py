@@ -328,7 +328,7 @@ def test_a_read_waits_for_a_quorum_and_for_the_barrier() -> None:
 
 
 def test_reads_are_refused_when_leadership_is_lost() -> None:
-    """No read hangs at a deposed leader (PITFALLS 17)."""
+    """No read hangs at a deposed leader (pitfall 17)."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()

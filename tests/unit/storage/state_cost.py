@@ -1,7 +1,7 @@
 """Benchmark the state store and print a table: ``python -m tests.unit.storage.state_cost``.
 
 The measurements use one store of ``--rows`` rows. The last part transfers a state of ``--transfer-rows`` rows of 1,000
-bytes. The figures in ``docs/STATE.md`` come from this script.
+bytes.
 """
 
 from __future__ import annotations

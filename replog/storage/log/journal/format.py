@@ -5,7 +5,7 @@ record. Every sector starts with a stamp: the record's sequence number and a che
 ``recovery`` uses the stamps to classify each sector as current, older, later or corrupt. A record's position follows
 from the end of the previous record. Sequence numbers ascend and are never reused.
 
-``docs/STORAGE.md`` has a diagram. This module does no I/O.
+``docs/internals/log-storage.md`` has a diagram. This module does no I/O.
 """
 
 from __future__ import annotations

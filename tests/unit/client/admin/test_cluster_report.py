@@ -31,7 +31,7 @@ def test_a_node_down_is_never_healthy() -> None:
     assert (report.verdict, report.can_write) == ("degraded", True)
     assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes"
     assert "n3 (refused)" in report.next_steps[0]
-    assert "never `replog init` a node again" in report.next_steps[0]
+    assert "run `replog join --replace`, never `replog init`" in report.next_steps[0]
 
 
 def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
@@ -97,7 +97,10 @@ def test_a_silent_voter_is_not_counted() -> None:
 def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_link() -> None:
     """It may be sound: whoever is a quorum by itself has nothing to recover. And it hears nobody on purpose."""
     doubted: dict[str, Any] = {"is_voting": False, "is_doubted": True, "problem": "n9 heard more", "leader": ""}
-    step = "has stopped voting: n9 heard more; see `memory_doubted` in docs/OPERATING.md."
+    step = (
+        "has stopped voting: n9 heard more; restore its connection to that peer, or run `replog rejoin` if the peer "
+        'is gone; see "a disk was rolled back" in docs/operate/troubleshooting.md.'
+    )
     assert judged(up(1, role="follower", **doubted), voters=1).next_steps == (f"n1 {step}",)
     links = {"n1": "it does not answer", "n2": ""}
     report = judged(up(1), up(2, links={"n1": "", "n3": "it does not answer"}), up(3, links=links, **doubted))
@@ -287,7 +290,7 @@ def test_a_link_that_is_missing_is_named_and_counted() -> None:
     )
     assert report.next_steps == (
         "n1 and n3 do not hear each other: connection refused; not connected yet; "
-        'see "a link is missing" in docs/OPERATING.md.',
+        'see "two nodes cannot connect" in docs/operate/troubleshooting.md.',
     )
 
 

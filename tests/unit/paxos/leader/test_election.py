@@ -86,7 +86,7 @@ def test_silence_is_waited_out_before_taking_over() -> None:
 
 
 def test_without_a_quorum_nobody_takes_over() -> None:
-    """PITFALLS 21: reaching a quorum is the condition, whatever the silence."""
+    """Pitfall 21: reaching a quorum is the condition, whatever the silence."""
     role = election(FIVE)
     for _ in range(9):
         round_with(role, {N3: {}})
@@ -124,7 +124,7 @@ def test_a_leader_that_says_it_is_unhappy_is_replaced() -> None:
 
 
 def test_a_leader_needs_a_quorum_that_follows_it() -> None:
-    """PITFALLS 22: answers from nodes that follow another ballot, or do not vote, do not make a leader happy."""
+    """Pitfall 22: answers from nodes that follow another ballot, or do not vote, do not make a leader happy."""
     role = election(FIVE)
     mine = ballot(6)
     round_with(role, {N2: {"promise": mine}, N3: {"promise": mine}}, leading=mine)
@@ -140,7 +140,7 @@ def test_a_leader_needs_a_quorum_that_follows_it() -> None:
 
 
 def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
-    """PITFALLS 23: after two rounds the leader takes a ballot above the stray promise; it stays the leader."""
+    """Pitfall 23: after two rounds the leader takes a ballot above the stray promise; it stays the leader."""
     role = election()
     mine = ballot(6)
     for _ in range(2):
@@ -151,7 +151,7 @@ def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
 
 
 def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
-    """PITFALLS 21: a voter above its ballot that is led there follows somebody else; two such leaders would duel."""
+    """Pitfall 21: a voter above its ballot that is led there follows somebody else; two such leaders would duel."""
     role = election()
     mine = ballot(6)
     for _ in range(9):

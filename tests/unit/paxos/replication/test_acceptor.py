@@ -37,7 +37,7 @@ def test_a_promise_is_written_and_answered_only_after_the_write(turn: Outbox) ->
 
 
 def test_a_lower_ballot_is_refused_with_the_promise(turn: Outbox) -> None:
-    """P2, PITFALLS 1: below the promise neither Prepare, Accept nor Confirm is granted."""
+    """P2, pitfall 1: below the promise neither Prepare, Accept nor Confirm is granted."""
     role = acceptor(turn, recovered(promise=ballot(5)))
     role.on_prepare(N2, Prepare(ballot(4, 2), Slot(1)))
     role.on_accept(N2, accept(1, ballot(4, 2)))

@@ -60,7 +60,7 @@ class Learning:
 
 
 def test_the_leaders_word_counts_only_for_what_was_accepted_at_its_ballot() -> None:
-    """P6, PITFALLS 13: an older acceptance at or below chosen_through is not taken for the chosen value."""
+    """P6, pitfall 13: an older acceptance at or below chosen_through is not taken for the chosen value."""
     role = Learning()
     role.learner.on_durable([record(1, ballot(1)), record(2, ballot(2, 2)), record(3, ballot(2, 2))])
     role.learner.on_hint(ballot(2, 2), Slot(3))
@@ -90,7 +90,7 @@ def test_nothing_is_released_before_it_is_durable_here() -> None:
 
 
 def test_taught_values_are_taken_in_order_only() -> None:
-    """P7, P8, PITFALLS 14: a Learn that leaves a gap adds nothing; the next ones are stored, then released."""
+    """P7, P8, pitfall 14: a Learn that leaves a gap adds nothing; the next ones are stored, then released."""
     role = Learning()
     role.learn(N2, record(2, ballot(1)), chosen_through=9)
     assert role.turn.records == []

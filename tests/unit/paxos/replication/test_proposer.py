@@ -67,7 +67,7 @@ def have_dropped(role: Proposer) -> None:
 
 
 def test_a_prepare_rests_on_the_own_promise() -> None:
-    """P1, PITFALLS 8: no Prepare leaves before the own acceptor's promise of that ballot is durable."""
+    """P1, pitfall 8: no Prepare leaves before the own acceptor's promise of that ballot is durable."""
     role, turn = proposer()
     role.begin(ballot(1), Slot(4), 0.0)
     assert list(turn.local) == [Prepare(ballot(1), Slot(4))]
@@ -76,7 +76,7 @@ def test_a_prepare_rests_on_the_own_promise() -> None:
 
 
 def test_the_highest_ballot_reported_for_a_slot_is_proposed_again() -> None:
-    """P4, PITFALLS 9 and 10: the value of the highest ballot wins, whoever reported it first."""
+    """P4, pitfalls 9 and 10: the value of the highest ballot wins, whoever reported it first."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
     role.on_promise(N1, promise(record(1, ballot(3), b"new"), at=9))
@@ -87,7 +87,7 @@ def test_the_highest_ballot_reported_for_a_slot_is_proposed_again() -> None:
 
 
 def test_gaps_are_filled_with_no_ops() -> None:
-    """P4, PITFALLS 11: below a reported slot every unreported one gets a no-op."""
+    """P4, pitfall 11: below a reported slot every unreported one gets a no-op."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
     role.on_promise(N1, promise(at=9))
@@ -98,7 +98,7 @@ def test_gaps_are_filled_with_no_ops() -> None:
 
 
 def test_a_candidate_behind_learns_before_it_leads() -> None:
-    """P4, PITFALLS 12: slots an acceptor knows chosen are not proposed; they are learned first."""
+    """P4, pitfall 12: slots an acceptor knows chosen are not proposed; they are learned first."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
     role.on_promise(N1, promise(at=9))
@@ -170,7 +170,7 @@ def test_promises_for_another_ballot_do_not_count() -> None:
 
 
 def test_each_vote_counts_once() -> None:
-    """P5, PITFALLS 3: one node's repeated Accepted never makes a quorum."""
+    """P5, pitfall 3: one node's repeated Accepted never makes a quorum."""
     role, _ = leading(membership=FIVE)
     role._waiting.submit(b"x")
     role.fill_window(0)
@@ -184,7 +184,7 @@ def test_each_vote_counts_once() -> None:
 
 
 def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
-    """P5, PITFALLS 4: only voters, only at this ballot."""
+    """P5, pitfall 4: only voters, only at this ballot."""
     role, _ = leading()
     role.on_accepted(N2, Accepted(ballot(7, 2), Slot(1), Slot(1)))
     role.on_accepted(N4, Accepted(ballot(1), Slot(1), Slot(1)))
@@ -362,7 +362,7 @@ def test_no_more_is_under_way_to_a_peer_than_its_bound_however_long_it_takes() -
 
 
 def test_one_refusal_does_not_unseat_a_leader() -> None:
-    """PITFALLS 23: a stray voter with a huge promise is not a quorum; two of three are."""
+    """Pitfall 23: a stray voter with a huge promise is not a quorum; two of three are."""
     role, _ = leading()
     role.on_nack(N3, Nack(ballot(1), ballot(99, 3)))
     assert role.is_leading

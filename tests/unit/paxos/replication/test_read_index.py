@@ -32,7 +32,7 @@ def test_all_waiting_reads_share_one_round() -> None:
 
 
 def test_a_read_that_came_later_needs_a_later_round() -> None:
-    """PITFALLS 18: an answer confirms only reads that waited when its question left; no round id is used twice."""
+    """Pitfall 18: an answer confirms only reads that waited when its question left; no round id is used twice."""
     role, turn = reads()
     role.read(1)
     role.begin_round(Slot(7), 0.0)

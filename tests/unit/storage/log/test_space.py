@@ -1,7 +1,7 @@
 """The log's file stays within a derived bound, and a full disk is a wait, not a failure.
 
-The bound, as ``docs/STORAGE.md`` derives it: pages in use for the retained slots and one compaction step, three times
-what one transaction turns over, what is allocated ahead of use.
+The bound, as ``docs/internals/log-storage.md`` derives it: pages in use for the retained slots and one compaction step,
+three times what one transaction turns over, what is allocated ahead of use.
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ class StateJobs:
         requests_max = len(self._replica.membership.members) + GUESTS_MAX + SAVERS_MAX
         return [
             Size("chunks to store", len(self._chunks), 1),
-            Size("askers that wait for a chunk", len(self._requests.waiting), requests_max),
+            Size("requesters waiting for a snapshot chunk", len(self._requests.waiting), requests_max),
         ]
 
     def is_behind(self) -> bool:

@@ -277,7 +277,7 @@ def read_identity(path: Path) -> Identity | None:
     except Damaged:
         return None
     except StorageError as error:
-        raise StorageError(f"{path / IDENTITY_FILE}: {error}.") from error
+        raise StorageError(f"{path / IDENTITY_FILE} can't be used: {error}.") from error
 
 
 def make_folder(path: Path) -> None:
@@ -378,7 +378,8 @@ def _refuse_copy(path: Path) -> str:
     recorded = (path / ORIGIN_FILE).read_bytes().partition(b"after transaction ")[2].split(b"\n")[0]
     if recorded.isdigit() and 0 < _transaction_of(path / LOG_FOLDER / DATA_FILE) < int(recorded):
         return (
-            f"the log was rolled back: an older copy was written over it, which had come to transaction {int(recorded)}"
+            f"the log was rolled back: it had reached transaction {int(recorded)} before an older copy was written "
+            "over it"
         )
     return ""
 
@@ -395,13 +396,13 @@ def compare_origin(path: Path) -> None:
     log_inode = recorded.partition(b"after transaction ")[0]
     if log_inode == _inode_of(log_path) and origin_inode and origin_inode != _inode_of(origin_path):
         raise Refused(
-            f"an older copy of {path} was written over it, as {origin_path} shows. The copy may lack writes that "
-            "the node has acknowledged. If the newer files still exist, put them back. Otherwise run `replog rejoin`, "
-            "which keeps the node's state, while a quorum of the other nodes is running."
+            f"the data directory {path} was overwritten with an older copy, as {origin_path} shows. The copy may lack "
+            "writes that the node has acknowledged. If the newer files still exist, put them back. Otherwise run "
+            "`replog rejoin`, which keeps the node's state, while a quorum of the other nodes is running."
         )
     if log_inode != _inode_of(log_path):
         raise Refused(
-            f"{path / LOG_FOLDER / DATA_FILE} is not the file that was formatted: {path} is a copy, or was restored "
+            f"{path / LOG_FOLDER / DATA_FILE} is not the original log file: {path} is a copy, or was restored "
             "from a backup. A copy may lack promises that the node made later, so the node must not start from it. "
             f"If the node has not run since the copy was made and the original is gone, delete {origin_path}, "
             f"restart the node and never use the original again; otherwise {_REPLACE}."

@@ -199,7 +199,7 @@ def unseal(key: bytes, data: bytes | memoryview | None) -> bytes:
     """
     name = key.decode()
     if data is None:
-        raise Damaged(f"the {name} record is missing")
+        raise Damaged(f"the log's {name} record is missing")
     content = bytes(data[_CRC.size :])
     if len(data) < _CRC.size or _CRC.unpack_from(data)[0] != crc32c(content, crc32c(key)):
         raise Damaged(f"the {name} record fails its checksum")

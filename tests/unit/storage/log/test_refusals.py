@@ -256,7 +256,7 @@ def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path
             (now / f"{there.parent.name}-{there.name}").write_bytes(there.read_bytes())
             there.write_bytes(file.read_bytes())  # as cp does: into the file that is there
         text = refusal(directory, Refused)
-        assert f"an older copy of {directory} was written over it" in text
+        assert f"{directory} was overwritten with an older copy" in text
         assert "`replog rejoin`" in text
         for file in (path for path in copy.rglob("*") if path.is_file()):
             there = directory / file.relative_to(copy)

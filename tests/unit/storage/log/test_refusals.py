@@ -215,7 +215,9 @@ def test_a_directory_of_another_format_names_both_versions(directory: Path) -> N
     newer = [FORMAT_VERSION + 1, CLUSTER, NODE, b"i" * 16, MEMBERSHIP]
     (directory / IDENTITY_FILE).write_bytes(seal(IDENTITY_KEY, msgspec.msgpack.encode(newer)))
     text = refusal(directory, StorageError)
-    assert f"{directory / IDENTITY_FILE}: the data directory has format version {FORMAT_VERSION + 1}" in text
+    assert (
+        f"{directory / IDENTITY_FILE} can't be used: the data directory has format version {FORMAT_VERSION + 1}" in text
+    )
     assert "use the release that wrote it" in text
 
 

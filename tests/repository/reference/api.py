@@ -27,8 +27,11 @@ TOPICS = {
 }
 """The section for a name of ``replog``, by the module that defines it. Any other name is listed under "Other"."""
 
-NOT_EXPANDED = {"replog", "replog.cli_kit", "replog.command_start"}
-"""Public modules without a section of their own."""
+NOT_EXPANDED = {
+    "replog", "replog.config", "replog.errors", "replog.local_cluster", "replog.state_machine",
+    "replog.cli_kit", "replog.command_start",
+}  # fmt: skip
+"""Public modules without a section of their own: ``replog`` exports their API, or they only serve the commands."""
 
 WIDTH = 88
 
@@ -40,7 +43,7 @@ def _exported(module: ModuleType) -> list[str]:
     return sorted(
         name
         for name, thing in vars(module).items()
-        if not name.startswith("_") and callable(thing) and getattr(thing, "__module__", "") == module.__name__
+        if not name.startswith("_") and callable(thing) and getattr(thing, "__module__", "").startswith(module.__name__)
     )
 
 
@@ -55,10 +58,9 @@ def sections() -> dict[str, dict[str, Any]]:
         found[topic][f"replog.{name}"] = thing
     listed = {id(thing) for things in found.values() for thing in things.values()}
     for module in map(importlib.import_module, sorted(PUBLIC - NOT_EXPANDED)):
-        if not any(module.__name__ in homes for homes in TOPICS.values()):
-            for name in _exported(module):
-                if id(getattr(module, name)) not in listed:
-                    found[f"Module {module.__name__}"][f"{module.__name__}.{name}"] = getattr(module, name)
+        for name in _exported(module):
+            if id(getattr(module, name)) not in listed:
+                found[f"Module {module.__name__}"][f"{module.__name__}.{name}"] = getattr(module, name)
     return found
 
 
@@ -92,6 +94,14 @@ def _parameters(arguments: ast.arguments) -> Iterator[str]:
         yield f"**{ast.unparse(arguments.kwarg)}"
 
 
+def _fields(kind: type) -> Iterator[tuple[str, str]]:
+    """Yield the name and the annotation of each public field."""
+    for statement in ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0].body:
+        match statement:
+            case ast.AnnAssign(target=ast.Name(id=name)) if not name.startswith("_"):
+                yield name, ast.unparse(statement.annotation)
+
+
 def _class(kind: type, name: str, documented: set[int]) -> str:
     """Describe a class, including what it inherits from classes that have no entry of their own."""
     owners = [kind] + [
@@ -99,7 +109,9 @@ def _class(kind: type, name: str, documented: set[int]) -> str:
     ]
     members = {key: member for owner in owners[::-1] for key, member in vars(owner).items() if key[0] != "_"}
     bases = [base.__name__ for base in kind.__bases__ if id(base) in documented or base is Exception]
-    text = f"```python\nclass {name.rpartition('.')[2]}{f'({chr(44).join(bases)})' if bases else ''}\n```\n\n"
+    head = f"class {name.rpartition('.')[2]}" + (f"({', '.join(bases)})" if bases else "")
+    fields = "".join(f"\n    {key}: {hint}" for owner in owners[::-1] for key, hint in _fields(owner))
+    text = f"```python\n{head}{':' if fields else ''}{fields}\n```\n\n"
     if kind is ClientOptions or kind in TABLES.values():
         (heading,) = (heading for heading, other in SECTIONS.items() if other is kind)
         return (

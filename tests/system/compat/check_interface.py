@@ -40,7 +40,7 @@ each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: 
 
 def documented_imports(tree: Tree) -> tuple[str, ...]:
     """Return ``module:name`` for each ``from ... import`` in the tree's README, docs and examples."""
-    paths = [tree.path / "README.md", *tree.path.glob("docs/*.md"), *tree.path.glob("examples/**/*.py")]
+    paths = [tree.path / "README.md", *tree.path.glob("docs/**/*.md"), *tree.path.glob("examples/**/*.py")]
     pattern = re.compile(r"^\s*from ((?:replog|shop_sm)[\w.]*) import (\([^)]*\)|[\w, ]+)", re.MULTILINE)
     imports = {match for path in paths for match in pattern.findall(path.read_text())}
     return tuple(sorted(f"{module}:{name}" for module, names in imports for name in re.findall(r"\w+", names)))

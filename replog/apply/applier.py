@@ -59,11 +59,14 @@ from .submissions import (
     ControlEntry,
     MalformedSubmission,
     SessionSettings,
+    Tick,
     VerificationEntry,
     VersionEntry,
     decode_submission,
 )
 from .time_slice import Pace, never
+from .timer_runner import TimerRunner
+from .timers import Timers
 from .tracebacks import TracebackLog
 from .version_gate import VersionGate
 from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions
@@ -145,7 +148,10 @@ class Applier:
         options = options or SessionOptions()
         self._sessions = Sessions(read_settings(store, options).over(options), _stored_sessions(store))
         self._session_handler = SessionHandler(self._sessions, SessionSettings.of(options), self.restored, store)
-        self._loop = CommandLoop(machine, store, StagedState(store), self._digest, self._sessions, tracebacks)
+        self._timers = Timers(store)
+        self._loop = CommandLoop(
+            machine, store, StagedState(store, self._timers), self._digest, self._sessions, tracebacks
+        )
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
@@ -164,6 +170,10 @@ class Applier:
         self.refutation: Refutation | None = None
         """The certificate that this state contradicts, if any. Such a state must not be revealed or flushed."""
         self._gate = VersionGate(machine, store, self._loop, meta.apply_version, founding_version)
+        self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
+        self._timer_runner = TimerRunner(self._timers, self._loop, self._pace)
+        self.next_timer_ms = self._timers.next_ms
+        """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
         if self.log_time_ms and not self.is_bare:
             self._gate.check(Slot(self.applied_through + 1), self.versions)
 
@@ -272,6 +282,8 @@ class Applier:
             sessions, loop, session_handler, pace = self._sessions, self._loop, self._session_handler, self._pace
             sessions.expire(time_ms)
             pace.begin_slot()
+            if self.next_timer_ms is not None and self.next_timer_ms <= time_ms:
+                yield from self._timer_runner.fire_due(run, time_ms)
             for data in decoded.submissions:
                 if pace.should_yield():
                     yield True
@@ -319,6 +331,8 @@ class Applier:
                 sessions.touch(session, slot, time_ms)
             if loop.state.failure is not None:
                 raise loop.state.failure  # even if the command caught it: the replies depend on a failed read
+            if self._timers.count or self.next_timer_ms is not None:
+                self.next_timer_ms = self._timers.next_ms
         elif isinstance(decoded, Membership):
             self.membership = follow(self._store, self.membership, decoded)
         if recorder is not None:
@@ -350,9 +364,12 @@ class Applier:
         match entry:
             case _ if isinstance(entry, VerificationEntry):
                 self._ledger.entries.append(entry)
+            case Tick():
+                pass  # the timers have fired at the start of the batch
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
+                self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
         """Decode a slot's value. A malformed value becomes a no-op, so that it cannot crash the replicas."""
@@ -393,6 +410,23 @@ class Applier:
     @property
     def commands_failed(self) -> int:
         return self._loop.commands_failed
+
+    @property
+    def timers_pending(self) -> int:
+        return 0 if self.is_bare else self._timers.count
+
+    @property
+    def timers_fired(self) -> int:
+        return self._timer_runner.fired
+
+    @property
+    def timers_failed(self) -> int:
+        return self._timer_runner.failed
+
+    @property
+    def timer_late_ms(self) -> int:
+        """How far log time had passed the time of the last timer that fired."""
+        return self._timer_runner.late_ms
 
     # --- reads ---
 

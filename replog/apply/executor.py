@@ -19,6 +19,8 @@ from contextvars import Context
 from sys import getrefcount
 from typing import Final, NoReturn, Protocol
 
+import xxhash
+
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
 from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
@@ -38,10 +40,12 @@ from .limits import (
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from .sessions import CachedReplies, Session, Sessions
 from .state_access import StagedState
+from .timers import WRITTEN_TAG
 from .tracebacks import Trace, TracebackLog, capture
 
 Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
+_TIMER_OVERHEAD_BYTES: Final = 64
 _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 Outcome = tuple[bytes, Told, int]
 """A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
@@ -65,6 +69,7 @@ class SlotRun:
         "replies",
         "replies_bytes",
         "slot",
+        "timer",
         "weight",
         "written_bytes",
     )
@@ -81,6 +86,8 @@ class SlotRun:
         self.failed: list[int] = []
         self.weight = 0
         self.digest = digest
+        self.timer = b""
+        """The name of the timer that is running; empty for any other command."""
         self.is_full = False
         """Whether the slot has reached its limit on reply bytes or written bytes."""
 
@@ -101,7 +108,10 @@ class SlotRun:
 
     def fold_writes(self) -> int:
         """Hash the slot's writes into the digest and count them against the slot's limit. Return the byte count."""
-        size = self.digest.fold()
+        return self.count_written(self.digest.fold())
+
+    def count_written(self, size: int) -> int:
+        """Count ``size`` written bytes against the slot's limit, and return ``size``."""
         self.written_bytes += size
         self.is_full |= self.written_bytes >= SLOT_WRITES_BYTES_MAX
         return size
@@ -214,6 +224,8 @@ class CommandLoop:
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()
             if state.needs_cleanup:
+                if state.timer_writes:
+                    self._store_timers(run)
                 digest.large_bytes += state.large_bytes
                 if digest.large_bytes >= FOLDED_BYTES:
                     self.unflushed_bytes += run.fold_writes()
@@ -265,6 +277,20 @@ class CommandLoop:
         run.offset += 1
         return result
 
+    def _store_timers(self, run: SlotRun) -> None:
+        """Store the timers that a successful command has scheduled or cancelled, and add them to the digest."""
+        timers, writes, size = self.state.timers, self.state.timer_writes, 0
+        assert timers is not None
+        timers.write(writes)
+        for name, timer in writes.items():
+            if timer is None:
+                self._digest.note(WRITTEN_TAG, name)
+            else:
+                self._digest.note(WRITTEN_TAG, name, timer.at_ms, xxhash.xxh3_128_digest(timer.payload))
+                size += len(timer.payload)
+            size += len(name) + _TIMER_OVERHEAD_BYTES
+        self.unflushed_bytes += run.count_written(size)
+
     def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
         """Capture a failed command's traceback for logging, if this node proposed the slot as leader; else None."""
         return capture(error) if self._tracebacks is not None and self._tracebacks.covers(slot) else None
@@ -297,7 +323,7 @@ class CommandLoop:
             self._run_again = (run.slot, offset)
             return 0
         if trace is not None and self._tracebacks is not None:
-            self._tracebacks.add_command(trace, run.slot, offset)
+            self._tracebacks.add_command(trace, run.slot, offset, run.timer)
         run.failed.append(len(run.replies))
         run.replies.append(text)
         run.weight += FAILURE_BYTES_MAX

@@ -180,9 +180,13 @@ class Certificate(ControlEntry, frozen=True, tag=14):
     basis: Annotated[int, Meta(ge=0, le=2)]
 
 
+class Tick(ControlEntry, frozen=True, tag=20):
+    """Does nothing. An idle leader proposes it so that a batch advances log time and the due timers fire."""
+
+
 VerificationEntry = Guard | CodeInForce | Certificate
 VersionEntry = FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep
-Control = VersionEntry | VerificationEntry
+Control = VersionEntry | VerificationEntry | Tick
 """Every kind of ``ControlEntry``."""
 
 ClientSubmission = Commands | OpenSession | CloseSession

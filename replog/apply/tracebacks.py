@@ -121,7 +121,7 @@ class _RateLimit:
 
 
 class TracebackLog:
-    """Writes the events ``apply_failed`` and ``query_failed``, each with a rate limit of its own.
+    """Writes the events ``apply_failed``, ``timer_failed`` and ``query_failed``, each with its own rate limit.
 
     Args:
         log: The node's ``EventLog``.
@@ -133,9 +133,10 @@ class TracebackLog:
         self._log = log
         self._leader_since = leader_since
         self._command_limit = _RateLimit(clock)
+        self._timer_limit = _RateLimit(clock)
         self._query_limit = _RateLimit(clock)
-        self.pending: list[tuple[Trace, Slot, int, int]] = []
-        """Trace, slot, offset and suppressed count of each failed command that ``flush`` will log."""
+        self.pending: list[tuple[Trace, Slot, int, bytes, int]] = []
+        """Trace, slot, offset, timer name and suppressed count of each failed command that ``flush`` will log."""
 
     def covers(self, slot: Slot) -> bool:
         """Return whether to log tracebacks for ``slot``: only if this node proposed it as the current leader.
@@ -145,16 +146,23 @@ class TracebackLog:
         first_slot = self._leader_since()
         return first_slot is not None and slot >= first_slot
 
-    def add_command(self, trace: Trace, slot: Slot, offset: int) -> None:
-        """Queue a failed command for ``flush``, so that the host's logger never runs in the context of a command."""
-        if (suppressed := self._command_limit.admit(trace)) is not None:
-            self.pending.append((trace, slot, offset, suppressed))
+    def add_command(self, trace: Trace, slot: Slot, offset: int, timer: bytes = b"") -> None:
+        """Queue a failed command for ``flush``, so that the host's logger never runs in the context of a command.
+
+        ``timer`` is the name of the timer that ran the command, if any.
+        """
+        if (suppressed := (self._timer_limit if timer else self._command_limit).admit(trace)) is not None:
+            self.pending.append((trace, slot, offset, timer, suppressed))
 
     def flush(self) -> None:
-        """Write an ``apply_failed`` event for each queued command failure."""
+        """Write an event for each queued command failure."""
         pending, self.pending = self.pending, []
-        for trace, slot, offset, suppressed in pending:
-            self._log.warning("apply_failed", slot=slot, offset=offset, **_fields(trace, suppressed))
+        for trace, slot, offset, timer, suppressed in pending:
+            if timer:
+                name = timer.decode(errors="backslashreplace")
+                self._log.warning("timer_failed", slot=slot, offset=offset, name=name, **_fields(trace, suppressed))
+            else:
+                self._log.warning("apply_failed", slot=slot, offset=offset, **_fields(trace, suppressed))
 
     def log_query(self, error: BaseException) -> None:
         """Log the traceback of a failed query, subject to the rate limit. The event is dropped if memory runs out."""

@@ -631,6 +631,17 @@ class Replica:
         return self._proposer.is_leading
 
     @property
+    def is_idle_leader(self) -> bool:
+        """Whether this node leads, has no queued submission, and has applied every slot that it proposed."""
+        proposer = self._proposer
+        is_applied = proposer.is_leading and proposer.inflight.next_slot <= self._local_state.applied_through + 1
+        return is_applied and not self._waiting.queue
+
+    def seconds_until(self, time_ms: int) -> float:
+        """Return how long it takes until this leader's next batch would have the log time ``time_ms``."""
+        return self._log_time.seconds_until(time_ms)
+
+    @property
     def is_voting(self) -> bool:
         return self._local_state.is_voting
 

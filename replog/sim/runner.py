@@ -34,7 +34,7 @@ from .host.options import HostOptions
 from .network import Network
 from .scheduler import Scheduler, Trace
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
-from .workload import Findings, UsersWorkload, Workload, joined, load_workload
+from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000
 """The Unix time at which a simulation starts. It is late enough for clocks to be years off in either direction."""
@@ -121,6 +121,8 @@ class Simulation:
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
         self._create_clients(drawn.clients)
         self._healed = set(self.hosts)
+        self._timers_due_ms = 0
+        """The log time up to which all timers must fire after the faults end."""
         self.faults = Faults(self.scheduler, self.network, self.hosts, self.membership)
 
     def _host(self, node: NodeId, options: HostOptions) -> Host:
@@ -168,6 +170,7 @@ class Simulation:
     def _progress(self) -> None:
         """Check liveness: once a majority is healed, all operations finish and replicas converge under one leader."""
         self._healed = self.faults.end()
+        self._timers_due_ms = self.checker.stamp_ms + TIMER_DELAY_MS_MAX
         self.network.faults.delay_s = min(self.network.faults.delay_s, NEAR_S)
         self.network.faults.loss = min(self.network.faults.loss, 0.01)
         self.network.faults.piece_loss = 0.0
@@ -188,7 +191,10 @@ class Simulation:
             )
         if not self._is_settled():
             raise ViolationFound(
-                Violation("progress", f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ")
+                Violation(
+                    "progress",
+                    f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ, or a timer is overdue",
+                )
             )
 
     @property
@@ -212,7 +218,13 @@ class Simulation:
         positions = {host.applied_through for host in up if not host.faults.is_state_full}
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
+        is_one = is_one and self._has_fired_timers(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
+
+    def _has_fired_timers(self, leader: Host) -> bool:
+        """Return whether the timers that were pending when the faults ended have fired. They wait for a full disk."""
+        due_ms = leader.driver.applier.next_timer_ms
+        return due_ms is None or due_ms > self._timers_due_ms or leader.driver.replica.is_storage_full
 
     def _is_fit(self, leader: Host, up: list[Host]) -> bool:
         """Return whether the liveness check accepts this leader: its disk has space, or no running voter's has."""

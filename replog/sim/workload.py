@@ -20,7 +20,10 @@ import msgspec
 from replog.apply.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
 from replog.errors import ConfigError
-from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
+from replog.state_machine import Command, Migration, State, StateMachine, StateView, TimerState, version_range
+
+TIMER_DELAY_MS_MAX: Final = 300
+"""The longest delay of a timer in the built-in workload."""
 
 
 class Workload(Protocol):
@@ -44,7 +47,9 @@ class Register(StateMachine):
     def __init__(self) -> None:
         self._failures = 0
 
-    def apply(self, state: State, command: Command) -> bytes:
+    def apply(self, state: TimerState, command: Command) -> bytes:
+        if command.payload.startswith(b"@"):
+            return self._set_timer(state, command)
         if command.payload.startswith(b"!"):
             state.put(b"spoiled", command.payload)
             self._failures += 1  # resets at each restart, so error texts differ between replicas
@@ -63,6 +68,17 @@ class Register(StateMachine):
         if count % 7 == 0:
             state.delete(name)
         return b"%s %d @%d" % (before, count, command.time_ms)
+
+    def _set_timer(self, state: TimerState, command: Command) -> bytes:
+        """Run ``@NAME/DELAY_MS/PAYLOAD``, which cancels if it has no delay. The name ``failing`` raises afterwards."""
+        name, delay_ms, payload = command.payload[1:].split(b"/", 2)
+        if not delay_ms:
+            state.cancel(name)
+        else:
+            state.schedule(name, command.time_ms + int(delay_ms), payload)
+        if name == b"failing":
+            raise ValueError("a command that raises leaves no timer behind")
+        return b"timer set"
 
     def _exit(self, state: State) -> bytes:
         state.put(b"spoiled", b"by one that exits")
@@ -96,7 +112,7 @@ class Register(StateMachine):
 
 
 class RegisterWorkload:
-    """The default workload: unique writes to five registers. Some requests raise, exit or exhaust the stack."""
+    """The default workload: unique writes to five registers. Some requests set timers, raise or overflow."""
 
     name = "register"
 
@@ -111,7 +127,21 @@ class RegisterWorkload:
             return b"?%d.%d" % (client, number)
         if kind < 0.04:
             return b"[%d/%d.%d" % (FRAMES - random.randrange(40), client, number)
+        if kind < 0.12:
+            return self._timer_command(random, b"t%d.%d" % (client, number))
         return b"r%d=%d.%d" % (random.randrange(5), client, number)
+
+    def _timer_command(self, random: random_module.Random, unique: bytes) -> bytes:
+        """Return a command that cancels or schedules a timer. The timer writes, raises or sets another timer."""
+        name = random.choice((b"a", b"b", b"c", b"d", b"failing"))
+        if random.random() < 0.15:
+            return b"@%s//%s" % (name, unique)
+        kind = random.random()
+        if kind < 0.2:
+            payload = self._timer_command(random, unique)
+        else:
+            payload = b"!" + unique if kind < 0.3 else b"r%d=%s" % (random.randrange(5), unique)
+        return b"@%s/%d/%s" % (name, random.choice((-5, 0, 20, 20, random.randrange(TIMER_DELAY_MS_MAX))), payload)
 
     def query(self, random: random_module.Random, client: int) -> bytes:
         kind = random.random()

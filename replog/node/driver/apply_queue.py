@@ -96,6 +96,8 @@ COUNTED = (
     "sessions_expired",
     "slots_malformed",
     "submissions_malformed",
+    "timers_failed",
+    "timers_fired",
 )
 """The names of the ``Applier`` counters. They restart at 0 when a snapshot is installed."""
 

@@ -75,6 +75,7 @@ from .identity_check import IdentityCheck
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
+from .timer_ticks import propose_tick
 from .upgrades import Upgrades
 
 _WARNINGS = frozenset(
@@ -287,6 +288,9 @@ class Driver:
                 self.apply_queue.deadline_s,
                 self.verifier.deadline_s,
             )
+            if (due_ms := self.applier.next_timer_ms) is not None:
+                tick_at_s = propose_tick(self.replica, due_ms, now_s)
+                self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
         finally:
             self._is_inside = False
 

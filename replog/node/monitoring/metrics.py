@@ -321,6 +321,23 @@ METRICS: Final = (
         "Sessions that expired because their clients were inactive for too long.",
         lambda look: look.counted["sessions_expired"],
     ),
+    # timers
+    Metric("replog_timers", "Pending timers in the replicated state.", lambda look: look.applier.timers_pending),
+    Metric(
+        "replog_timers_fired_total",
+        "Timers that have fired on this node. They also count as applied commands.",
+        lambda look: look.counted["timers_fired"],
+    ),
+    Metric(
+        "replog_timers_failed_total",
+        "Fired timers that raised an exception and had their writes rolled back.",
+        lambda look: look.counted["timers_failed"],
+    ),
+    Metric(
+        "replog_timer_late_seconds",
+        "How long after its scheduled time the most recent timer fired, in log time.",
+        lambda look: look.applier.timer_late_ms / 1000,
+    ),
     # disks
     Metric(
         "replog_log_commit_seconds",

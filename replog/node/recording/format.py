@@ -184,6 +184,7 @@ class Applied(msgspec.Struct, array_like=True, frozen=True):
     verified_through: Slot = BEFORE_LOG
     code_state: CodeState | None = None
     refutation: Refutation | None = None
+    next_timer_ms: int | None = None
 
 
 class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
@@ -201,6 +202,7 @@ class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
     local_versions: LocalVersions = LocalVersions()
     code: str = ""
     code_state: CodeState | None = None
+    next_timer_ms: int | None = None
 
 
 class LinkFacts(msgspec.Struct, array_like=True, frozen=True):

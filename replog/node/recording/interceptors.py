@@ -300,6 +300,7 @@ class _Applier:
                 one.local_versions,
                 one.code,
                 one.code_state,
+                next_timer_ms=one.next_timer_ms,
             )
 
         begun = tape.call("opens the state", AppliedSoFar, begin)
@@ -311,6 +312,7 @@ class _Applier:
         self.is_bare = begun.is_bare
         self.genesis = begun.genesis
         self.restored = begun.restored
+        self.next_timer_ms = begun.next_timer_ms
         self.versions, self.local_versions = begun.versions, begun.local_versions
         self.code, self.code_state, self.verified_through = begun.code, begun.code_state, begun.applied_through
         self.refutation: Refutation | None = None
@@ -352,6 +354,7 @@ class _Applier:
                 inner.verified_through,
                 None if inner.code_state == self.code_state else inner.code_state,
                 inner.refutation,
+                next_timer_ms=inner.next_timer_ms,
             )
 
         def hide(applied: Applied) -> Applied:
@@ -369,6 +372,7 @@ class _Applier:
             self.verified_through, self.refutation = applied.verified_through, applied.refutation
             self.code_state = applied.code_state or self.code_state
             self.log_time_ms = applied.log_time_ms
+            self.next_timer_ms = applied.next_timer_ms
             self._checkpoint = applied.checkpoint_slot, applied.checkpoint_digest
             self.genesis = applied.genesis or self.genesis
         return applied.outcomes

@@ -12,9 +12,11 @@ from collections.abc import Iterable, Iterator
 import attrs
 
 from replog.apply.applier import Applier
+from replog.apply.executor import Outcome
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
+from replog.apply.state_access import StagedState
 from replog.client.call import Call, Receipt
 from replog.client.core.reads import Read
 from replog.errors import (
@@ -28,13 +30,14 @@ from replog.errors import (
 )
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
-from replog.paxos.values import Batch, decode_value, encode_value
+from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .protocol import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
+from .timers import TimerModel
 
 ATTEMPTS_PER_S_MAX = 100
 """The retry rate limit for one client. It is higher than a client needs to follow redirects between nodes."""
@@ -203,19 +206,27 @@ class _Counting(StateMachine):
         self.ran: dict[Place, Ran] = {}
         self.seen: dict[bytes, Place] = {}
         self.doubled: list[bytes] = []
+        self.timers = TimerModel()
 
-    def apply(self, state: State, command: Command) -> bytes:
+    def apply(self, state: StagedState, command: Command) -> bytes:
         place = (command.slot, command.offset)
-        if self.seen.setdefault(command.payload, place) != place:  # a retry at the same position is allowed
+        self.timers.on_command(command)
+        # A retry at the same position is allowed, and the payloads of timers need not be unique.
+        if command.session and self.seen.setdefault(command.payload, place) != place:
             self.doubled.append(command.payload)
         self.ran[place] = Ran(command, b"", True)
         reply = self._machine.apply(state, command)
         if len(reply) <= REPLY_BYTES_MAX:
             self.ran[place] = Ran(command, reply, False)
+            self.timers.on_succeeded(state.timer_writes)
         return reply
 
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
-        return self._machine.migrate_step(state, migration)
+        assert isinstance(state, StagedState)
+        self.timers.end_firing(migration.slot)
+        cursor = self._machine.migrate_step(state, migration)
+        self.timers.on_succeeded(state.timer_writes)
+        return cursor
 
     def query(self, view: StateView, request: bytes) -> bytes:
         return self._machine.query(view, request)
@@ -242,7 +253,7 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
         if value is None:
             found.append(Violation("no gaps", f"slot {slot} was never released, slot {protocol.chosen_through} was"))
             break
-        batch, outcomes = decode_value(value), applier.apply(slot, value)
+        batch, outcomes = decode_value(value), _replay_slot(applier, machine.timers, slot, value)
         if isinstance(batch, Batch):
             taken.subtract(batch.submissions)
             found += sessions.check(slot, batch, outcomes)
@@ -271,6 +282,7 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
         for submission in sorted(history.forged & protocol.taken.keys())
     ]
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
+    found += machine.timers.violations
     found += _wrong_results(history, machine.seen, replies)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
     assert applier.begin_flush()
@@ -279,8 +291,17 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
     started = Applier(machine, store, options)
     for batch in sessions.questions():
         slot = Slot(started.applied_through + 1)
-        found += sessions.check(slot, batch, started.apply(slot, encode_value(batch)))
+        found += sessions.check(slot, batch, _replay_slot(started, machine.timers, slot, encode_value(batch)))
     return found
+
+
+def _replay_slot(applier: Applier, timers: TimerModel, slot: Slot, value: bytes) -> list[Outcome]:
+    """Apply a slot, and let the model of timers check which ones fire."""
+    if time_ms := stamp_of(value):
+        timers.begin_batch(time_ms)
+    outcomes = applier.apply(slot, value)
+    timers.end_firing(slot)
+    return outcomes
 
 
 def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:

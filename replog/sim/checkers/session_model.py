@@ -101,6 +101,8 @@ class SessionModel:
             if not isinstance(message, Replies):
                 yield key, message
                 continue
+            if not message.session:
+                continue  # a timer has no client
             for position, reply in enumerate(message.replies):
                 ran = self._ran.get((message.slot, message.first_offset + position))
                 is_failed = position in message.failed
@@ -113,6 +115,8 @@ class SessionModel:
         self._open = {number: session for number, session in self._open.items() if session.used_ms >= since_ms}
         self._offset = 0
         for data in batch.submissions:
+            while (given := self._ran.get((slot, self._offset))) is not None and not given.command.session:
+                self._offset += 1  # a timer has taken this offset
             match decode_submission(data):
                 case Commands() as commands:
                     yield from self._answers(slot, commands, actual)

@@ -95,7 +95,7 @@ class WatchedApplier(Applier):
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
         host = self._host
-        before, failed_before = self.commands_applied, self.commands_failed
+        before, failed_before, fired_before = self.commands_applied, self.commands_failed, self.timers_fired
         depth = int(self._stack_random.random() * STACK_DEPTH_MAX)
         outcomes: list[Outcome] | None = _from_deeper(depth, super().run, self._cut(is_over))
         if self.misuse:
@@ -106,6 +106,7 @@ class WatchedApplier(Applier):
         self._flaky_machine.errors_injected = 0
         host.commands_applied += self.commands_applied - before
         host.commands_failed += self.commands_failed - failed_before
+        host.count["timer_fired"] += self.timers_fired - fired_before
         host.spent_s += host.options.apply_s
         if outcomes is not None and not self.is_bare:
             host.checker.on_applied(host.node, self.applied_through, self.digest)

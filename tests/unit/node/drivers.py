@@ -11,6 +11,7 @@ import structlog
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.address_book import Route
 from replog.node.interface.authorization import ALL_ROLES, Role
@@ -98,10 +99,10 @@ class DrivenNode:
             recovered=self.log.recover(),
             seed=number,
             now_s=cluster.clock.now_s,
-            time_ms=0,
+            time_ms=int(cluster.clock.now_s * 1000),
         )
         around = DriverDependencies(
-            make_applier=lambda: Applier(machine, self.store),
+            make_applier=lambda: Applier(machine, self.store, founding_version=cluster.founding_version),
             state_store=self.store,
             ports=Ports(log=self, state=self, peers=self, clients=self),
             clock=cluster.clock,
@@ -209,8 +210,10 @@ class Drivers:
         self,
         count: int = 3,
         machine: Callable[[Clock], StateMachine] = lambda _clock: Ledger(),
+        founding_version: int = BASE_CLUSTER_VERSION,
         **node: Any,
     ) -> None:
+        self.founding_version = founding_version
         self.clock = Clock()
         self.membership = Membership(1, tuple(NodeId(number) for number in range(1, count + 1)))
         self._nodes = {
@@ -220,7 +223,7 @@ class Drivers:
             one.driver.put(ClientOpened(one.link.number))
             for other in self.membership.members:
                 if other != one.number:
-                    one.driver.put(PeerOpened(other))
+                    one.driver.put(PeerOpened(other, profile=self[other].driver.upgrades.profile))
 
     def __getitem__(self, number: int) -> DrivenNode:
         return self._nodes[NodeId(number)]

@@ -395,7 +395,7 @@ def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most(is_
 def test_a_leader_that_always_has_more_to_apply_tells_the_log_its_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     """It need have applied only what was chosen before it."""
     changed = SessionOptions(sessions_max=7)
-    monkeypatch.setattr(drivers, "Applier", lambda machine, store: Applier(machine, store, changed))
+    monkeypatch.setattr(drivers, "Applier", lambda machine, store, **others: Applier(machine, store, changed, **others))
     cluster = Drivers(count=1, machine=SlowLedger)
     with monkeypatch.context() as patch:
         patch.setattr(Replica, "established_at", None)

@@ -1,0 +1,67 @@
+"""An independent model of timers, which checks the timers that fire in a replay of the log.
+
+Each timer fires once, in order of time and name, in the first batch whose log time has reached it. A cancelled or
+replaced timer never fires, and neither does one that a failed command scheduled. The replicas' digests cover their
+timers, so the replicas agree with the replay.
+"""
+
+from __future__ import annotations
+
+from replog.apply.limits import TIMERS_PER_SLOT_MAX
+from replog.apply.timers import Timer, TimerWrites
+from replog.state_machine import Command
+
+from .violations import Violation
+
+
+class TimerModel:
+    """The timers that should be pending."""
+
+    def __init__(self) -> None:
+        self.violations: list[Violation] = []
+        self._pending: dict[bytes, Timer] = {}
+        self._time_ms = 0
+        self._may_fire = 0
+        """How many more timers may fire in this slot. It is 0 once a client's command has run."""
+        self._last_place = (0, 0)
+
+    def begin_batch(self, time_ms: int) -> None:
+        self._time_ms = max(self._time_ms, time_ms)
+        self._may_fire = TIMERS_PER_SLOT_MAX
+
+    def on_command(self, command: Command) -> None:
+        """Check a command that is about to run. A command of session 0 must be the earliest timer."""
+        place, self._last_place = self._last_place, (command.slot, command.offset)
+        if place == self._last_place:
+            return  # the applier retries a command that ran out of memory or stack
+        if command.session:
+            self.end_firing(command.slot)
+            return
+        due = self._due()
+        if due is None or due.payload != command.payload:
+            self._report(
+                f"{command.payload!r} fires in slot {command.slot} at {command.time_ms}; {due or 'none'} is due"
+            )
+        else:
+            del self._pending[due.name]
+            self._may_fire -= 1
+
+    def on_succeeded(self, writes: TimerWrites) -> None:
+        """Record the timers that a successful command has scheduled or cancelled."""
+        for name, timer in writes.items():
+            self._pending.pop(name, None)
+            if timer is not None:
+                self._pending[name] = timer
+
+    def end_firing(self, slot: int) -> None:
+        """Check that no due timer was left out. Call this when the slot ends or anything else in it runs."""
+        if (due := self._due()) is not None:
+            self._report(f"{due} does not fire in slot {slot} at {self._time_ms}")
+        self._may_fire = 0
+
+    def _due(self) -> Timer | None:
+        first = min(self._pending.values(), default=None) if self._may_fire else None
+        return first if first is not None and first.at_ms <= self._time_ms else None
+
+    def _report(self, sentence: str) -> None:
+        self.violations.append(Violation("timers", f"{sentence:.600}"))

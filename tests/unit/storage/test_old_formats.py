@@ -57,8 +57,8 @@ def test_an_unknown_format_is_refused_and_left_as_it_is(
     with pytest.raises(StorageError) as caught:
         look(old)
     assert str(caught.value) == (
-        f"{old / 'identity'}: the data directory has format version {version} and this program reads versions 3 to 5 "
-        "only; nothing was changed, so use the release that wrote it."
+        f"{old / 'identity'} can't be used: the data directory has format version {version} and this program reads "
+        "versions 3 to 5 only; nothing was changed, so use the release that wrote it."
     )
     assert contents(old) == before
 

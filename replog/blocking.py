@@ -46,16 +46,30 @@ class Client:
         return self._runner.call(self._runner.client.submit_many(payloads, timeout=timeout))
 
     def query(
-        self, request: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
+        self,
+        request: bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        min_slot: int = 0,
+        timeout: float | None = None,
     ) -> bytes:
         """Run a read-only query and return the reply. See ``replog.Client.query``."""
-        return self._runner.call(self._runner.client.query(request, consistency=consistency, timeout=timeout))
+        return self._runner.call(
+            self._runner.client.query(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
+        )
 
     def read(
-        self, request: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
+        self,
+        request: bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        min_slot: int = 0,
+        timeout: float | None = None,
     ) -> Answer:
         """Run a query and return the reply with the last applied slot. See ``replog.Client.read``."""
-        return self._runner.call(self._runner.client.read(request, consistency=consistency, timeout=timeout))
+        return self._runner.call(
+            self._runner.client.read(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
+        )
 
     def status(self, *, timeout: float = 2.0) -> NodeStatus:
         """Return the status of the connected node. See ``replog.Client.status``."""

@@ -97,6 +97,11 @@ def count_checked(value: int, argument: str, what: str) -> int:
     return int.__int__(value)
 
 
+def min_slot_checked(value: int) -> int:
+    """Validate the slot that a read must see. 0 means any slot."""
+    return 0 if type(value) is int and value == 0 else count_checked(value, "min_slot", "slots")
+
+
 def node_number(target: str) -> NodeId:
     """Parse the target of a leadership transfer. An empty name gives 0, which means any node."""
     return NodeId(0) if target == "" else node_checked(target, "target")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import random as random_module
 import weakref
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Literal, TypeVar
 
@@ -37,6 +37,7 @@ from replog.wire.status import NodeStatus, decode_status
 from .arguments import (
     count_checked,
     genesis_checked,
+    min_slot_checked,
     name_checked,
     node_number,
     not_shared,
@@ -184,6 +185,7 @@ class Client:
         request: bytes,
         *,
         consistency: Consistency = "linearizable",
+        min_slot: int = 0,
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> bytes:
         """Run a read-only query on the state machine and return its reply.
@@ -192,6 +194,8 @@ class Client:
             request: The query, which only the state machine interprets. At most ``command_bytes_max`` bytes.
             consistency: A ``"linearizable"`` query sees every write that was acknowledged to any client before the
                 call. A ``"stale"`` query is answered immediately from the local state of the connected node.
+            min_slot: Wait until the answering node has applied this slot. With a ``Receipt.slot``, a stale query sees
+                that write without involving the leader.
             timeout: Seconds to wait; ``math.inf`` waits forever. Defaults to ``options.timeout_s``.
 
         Raises:
@@ -199,13 +203,14 @@ class Client:
             CommandFailed: The state machine's ``query`` method raised an exception.
             CommandTooLarge: The request exceeds the size limit.
         """
-        return (await self.read(request, consistency=consistency, timeout=timeout)).reply
+        return (await self.read(request, consistency=consistency, min_slot=min_slot, timeout=timeout)).reply
 
     async def read(
         self,
         request: bytes,
         *,
         consistency: Consistency = "linearizable",
+        min_slot: int = 0,
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> Answer:
         """Run a query like ``query``, and also return the last slot that the answering node had applied.
@@ -213,6 +218,7 @@ class Client:
         Args:
             request: The query, which only the state machine interprets.
             consistency: ``"linearizable"`` or ``"stale"``, as for ``query``.
+            min_slot: The lowest acceptable value of the result's ``applied_through``.
             timeout: Seconds to wait. Defaults to ``options.timeout_s``.
 
         Raises:
@@ -224,8 +230,8 @@ class Client:
         deadline_s = self._deadline_s(timeout)
         asked = payload_checked(request, "request")
         size_checked(asked, "a query", self._io_loop.session.command_bytes_max)
-        read = Read(asked, deadline_s, is_stale=consistency == "stale")
-        await self._io_loop.read(read)
+        read = Read(asked, deadline_s, is_stale=consistency == "stale", min_slot=min_slot_checked(min_slot))
+        await self._run_read(read)
         if read.error is not None:
             raise read.error
         assert read.answer is not None
@@ -416,6 +422,10 @@ class Client:
         call.waiter = None
         self._io_loop.begin(call, now_s)
         return call
+
+    def _run_read(self, read: Read) -> Awaitable[None]:
+        """Give ``read`` its answer or its error. An embedded replica overrides this to answer in-process."""
+        return self._io_loop.read(read)
 
     async def _ask(self, question: AdminRequest, reply_type: type[_Reply]) -> _Reply:
         self._check_usable()

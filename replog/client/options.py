@@ -68,6 +68,11 @@ class ClientOptions:
     unsent_bytes_max: int = attrs.field(default=4 * 2**20, validator=_count(1))
     """The client stops sending while more than this many bytes are waiting for the socket (backpressure)."""
 
+    follower_reads: bool | None = attrs.field(default=None, validator=attrs.validators.optional(_boolean))
+    """Whether the connected node answers linearizable reads even if it is a follower. By default an embedded replica
+    answers them itself, and other clients go to the leader.
+    """
+
     timing: bool = attrs.field(default=False, validator=_boolean)
     """Whether receipts include the command's latency breakdown at the leader (``Receipt.timing``)."""
 

@@ -59,11 +59,12 @@ class TracedClient(Client):
         request: bytes,
         *,
         consistency: Consistency = "linearizable",
+        min_slot: int = 0,
         timeout: float | None = None,  # noqa: ASYNC109
     ) -> Answer:
         """Run ``Client.read`` in a ``replog.query`` span."""
         with self._span("query") as span:
-            answer = await super().read(request, consistency=consistency, timeout=timeout)
+            answer = await super().read(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
             span.set_attribute("replog.applied_through", answer.applied_through)
             return answer
 

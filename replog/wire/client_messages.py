@@ -37,6 +37,8 @@ NOT_ALLOWED = "not_allowed"
 """The refusal code for a client that lacks the required role."""
 REPLACED = "replaced"
 """The refusal code for a request that refers to the cluster which this restored cluster has replaced."""
+BEHIND = "behind"
+"""The refusal code for a read that needs a slot which the node did not apply in time."""
 TOO_LARGE = "too_large"
 """The refusal code for a request that was not sent because it exceeds the node's size limit."""
 
@@ -72,11 +74,19 @@ class Query(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
     With ``is_stale``, any node answers immediately from its local state. Otherwise the reads are linearizable and only
     the leader answers. If ``requests`` is empty, the reply carries only ``applied_through`` and the state machine is
     not called.
+
+    Attributes:
+        min_slot: The node answers only after it has applied this slot. An older release ignores this field, so the
+            client checks the reply's ``applied_through``.
+        is_local: Whether a follower should answer linearizable reads itself, with a read index from the leader. An
+            older release redirects the client to the leader.
     """
 
     first_id: int
     is_stale: bool
     requests: Annotated[list[bytes], Meta(max_length=REQUESTS_MAX)]
+    min_slot: Count = 0
+    is_local: bool = False
 
 
 class Follow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=22):

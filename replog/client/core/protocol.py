@@ -156,7 +156,7 @@ class ClientProtocol:
                 case Replies():
                     self.session.on_replies(message)
                 case QueryAnswers():
-                    self.reads.on_answers(message)
+                    self.reads.on_answers(message, now_s)
                 case SessionOpened() | SessionGone() | SequenceGap() | SubmissionRefused() | SlotTiming():
                     self.session.on_message(message, now_s)
                 case NotLeader():

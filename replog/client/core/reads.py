@@ -21,6 +21,7 @@ from replog.client.waiters import Parked
 from replog.errors import ClusterReplaced, CommandFailed, NotAllowed, OutcomeUnknown, Refused, ReplogError, Unavailable
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import (
+    BEHIND,
     NOT_ALLOWED,
     REPLACED,
     REQUESTS_MAX,
@@ -90,12 +91,13 @@ class PendingRequest(Parked):
 class Read(PendingRequest):
     """One query of the state machine, with its result."""
 
-    __slots__ = ("answer", "behind", "is_stale", "request")
+    __slots__ = ("answer", "behind", "is_stale", "min_slot", "request")
 
-    def __init__(self, request: bytes, deadline_s: float, *, is_stale: bool) -> None:
+    def __init__(self, request: bytes, deadline_s: float, *, is_stale: bool, min_slot: int = 0) -> None:
         super().__init__(deadline_s)
         self.request = request
         self.is_stale = is_stale
+        self.min_slot = min_slot
         self.behind: CommandPosition = (0, 0)
         """The position of the client's command that must be answered before this read is sent."""
         self.answer: Answer | None = None
@@ -164,6 +166,7 @@ class Reads:
         self._sent: dict[int, Read] = {}
         self._sent_bytes = 0
         self._sent_bytes_max = options.in_flight_bytes_max
+        self._are_local = bool(options.follower_reads)
         self._questions: dict[int, AdminRequest] = {}
         self._retry = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         self._retry_stale = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
@@ -264,10 +267,11 @@ class Reads:
         """Batch queued reads into ``Query`` messages, up to the limit on bytes in flight."""
         while reads and reads[0].behind < answered_below and self._sent_bytes < self._sent_bytes_max:
             together = [reads.popleft()]
-            together_bytes = len(together[0].request)
+            together_bytes, min_slot = len(together[0].request), together[0].min_slot
             while (
                 reads
                 and reads[0].behind < answered_below
+                and reads[0].min_slot == min_slot
                 and together_bytes < QUERY_BYTES
                 and len(together) < REQUESTS_MAX
             ):
@@ -276,7 +280,7 @@ class Reads:
             self._sent_bytes += together_bytes
             first = self.take_id(len(together))
             self._sent.update(enumerate(together, first))
-            yield Query(first, is_stale, [read.request for read in together])
+            yield Query(first, is_stale, [read.request for read in together], min_slot, self._are_local)
 
     def on_disconnected(self) -> None:
         """Requeue all unanswered reads and requests for the next connection."""
@@ -293,20 +297,28 @@ class Reads:
         self.on_disconnected()
         self._retry.retry_now(now_s)
 
-    def on_answers(self, message: QueryAnswers) -> None:
+    def on_answers(self, message: QueryAnswers, now_s: float = 0.0) -> None:
+        """Complete the answered reads. Retry them instead if a node of an older release ignored their ``min_slot``."""
         failed = frozenset(message.failed)
         wake, sent = self._wake, self._sent
-        is_from_leader = False
+        is_from_leader = is_early = False
         for position, answer in enumerate(message.answers):
             read = sent.pop(message.first_id + position, None)
             if read is None:
                 continue
             self._sent_bytes -= len(read.request)
+            if message.applied_through < read.min_slot:
+                self._put_back(read)
+                (self._retry_stale if read.is_stale else self._retry).pause(now_s)
+                is_early = True
+                continue
             if position in failed:
                 read.error = query_failed(answer)
             read.answer = Answer(answer, message.applied_through)
             is_from_leader = not read.is_stale
             wake(read)
+        if is_early:
+            return
         if self._retry_stale.is_retrying and not is_from_leader:
             self._retry_stale.succeed()
         if is_from_leader and self._retry.is_retrying:
@@ -324,6 +336,8 @@ class Reads:
                 self._wake(read)
             else:
                 self._put_back(read)
+                if message.code == BEHIND:
+                    continue  # The node has already waited, and a pause would delay reads that it can answer.
                 if read.is_stale:
                     self._retry_stale.pause(now_s)
                 elif message.code != Refusal.NOT_LEADER.value:
@@ -364,7 +378,8 @@ class Reads:
     ) -> None:
         for asked in self._asked():
             if is_over(asked):
-                asked.error = asked.ended(reason, kind)
+                slot = asked.min_slot if isinstance(asked, Read) else 0
+                asked.error = asked.ended(f"{reason} The read needs slot {slot} (min_slot)." if slot else reason, kind)
                 self._wake(asked)
         self._sent = {number: read for number, read in self._sent.items() if read.error is None}
         self._sent_bytes = sum(len(read.request) for read in self._sent.values())

@@ -1,0 +1,98 @@
+"""Leader priority and fencing tokens, on a cluster of drivers with a manual clock."""
+
+from __future__ import annotations
+
+from replog.node.interface.events import ClientOpened, LogFull, PeerOpened
+from replog.paxos.ballot import NodeId
+from replog.paxos.messages import TransferLeadership
+from replog.paxos.options import PaxosOptions
+from tests.unit.node.drivers import DrivenNode, Drivers
+from tests.unit.node.machines import Ledger
+
+WAIT_S = PaxosOptions().priority_wait_rounds * PaxosOptions().heartbeat_interval_s
+
+
+class Prioritized(Drivers):
+    """A cluster whose nodes have the given priorities. The last node is cut off until another one leads."""
+
+    def __init__(self, *priorities: int) -> None:
+        super().__init__(len(priorities))
+        for number, priority in zip(self.membership.members, priorities, strict=True):
+            node = self._nodes[number] = DrivenNode(self, number, Ledger(), {"leader_priority": priority})
+            node.driver.put(ClientOpened(node.link.number))
+            for other in set(self.membership.members) - {number}:
+                node.driver.put(PeerOpened(other))
+        self.last = self.nodes[-1]
+        self.last.is_alone = True
+        self.first_leader = self.until_led()
+        self.last.is_alone = False
+
+    def wait(self, seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            end_s = self.clock.now_s + 0.1
+            self.until(lambda end_s=end_s: self.clock.now_s >= end_s)  # type: ignore[misc]
+
+    @property
+    def transfers(self) -> int:
+        return sum(isinstance(message, TransferLeadership) for node in self.nodes for _, message in node.said)
+
+
+def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_there() -> None:
+    cluster = Prioritized(0, 1, 2)
+    assert cluster.until(lambda: cluster.last.is_leading) >= WAIT_S - 0.2
+    transfers = cluster.transfers
+    cluster.wait(3 * WAIT_S)
+    assert (cluster.last.is_leading, cluster.transfers) == (True, transfers)
+
+
+def test_equal_priorities_move_nothing() -> None:
+    cluster = Prioritized(5, 5, 5)
+    cluster.wait(2 * WAIT_S)
+    assert cluster.transfers == 0
+
+
+def test_a_preferred_node_that_comes_and_goes_never_gets_leadership() -> None:
+    cluster = Prioritized(0, 0, 1)
+    for _ in range(4):
+        cluster.last.is_alone = False
+        cluster.wait(WAIT_S * 0.8)
+        cluster.last.is_alone = True
+        cluster.wait(0.4)
+    assert (cluster.first_leader.is_leading, cluster.transfers) == (True, 0)
+
+
+def test_a_preferred_node_with_a_full_disk_never_gets_leadership() -> None:
+    cluster = Prioritized(0, 0, 1)
+    cluster.last.driver.put(LogFull(True))
+    cluster.wait(2 * WAIT_S)
+    assert cluster.transfers == 0
+
+
+def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership() -> None:
+    cluster = Prioritized(0, 0, 1)
+    cluster.last.driver.apply_queue.stop()
+    cluster.last.driver.replica.fitness.end_round = lambda: None  # type: ignore[method-assign]
+    cluster.wait(2 * WAIT_S)
+    assert cluster.transfers == 0
+
+
+def test_the_wait_doubles_if_the_preferred_node_loses_leadership_again() -> None:
+    cluster = Prioritized(0, 0, 1)
+    first_s = cluster.until(lambda: cluster.last.driver.replica.fence)
+    cluster.wait(0.3)
+    assert cluster.last.driver.replica.transfer_leadership(cluster.first_leader.number) is None
+    cluster.until(lambda: cluster.first_leader.is_leading)
+    assert cluster.until(lambda: cluster.last.is_leading) > 1.7 * first_s
+
+
+def test_only_the_leader_has_a_fence_and_each_term_has_a_larger_one() -> None:
+    cluster = Drivers()
+    leader, fences = cluster.until_led(), []
+    for _ in range(4):
+        cluster.until(lambda leader=leader: leader.driver.replica.fence)  # type: ignore[misc]
+        assert [node for node in cluster.nodes if node.driver.replica.fence] == [leader]
+        fences.append(leader.driver.replica.fence)
+        successor = NodeId(leader.number % 3 + 1)
+        cluster.until(lambda one=leader, to=successor: not one.driver.replica.transfer_leadership(to))  # type: ignore[misc]
+        leader = cluster[successor]
+    assert fences == sorted(set(fences))

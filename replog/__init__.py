@@ -59,6 +59,7 @@ _HOMES = {
     "StateView": "state_machine",
     "StorageError": "errors",
     "StorageFull": "errors",
+    "Term": "embedding",
     "Timing": "client",
     "TimerState": "state_machine",
     "TlsOptions": "client",
@@ -103,6 +104,7 @@ if TYPE_CHECKING:
     from .config import ReplicaConfig as ReplicaConfig
     from .config import load_config as load_config
     from .embedding import EmbeddedReplica as EmbeddedReplica
+    from .embedding import Term as Term
     from .embedding import open_replica as open_replica
     from .embedding import run_replica as run_replica
     from .errors import ChangeRefused as ChangeRefused

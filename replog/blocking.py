@@ -1,4 +1,4 @@
-"""A synchronous client for scripts, threads and thread-per-request web frameworks.
+"""A synchronous client and embedded replica for scripts, threads and thread-per-request web frameworks.
 
 It runs the async client on an event loop in a background thread. Each call costs about 100 microseconds more than one
 from a trio program. Calls from all threads share one connection and are batched together.
@@ -10,18 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 import threading
-from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Any, Generic, TypeVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import client as client_module
 from .client import Answer, ClientOptions, Consistency, LogEntry, Members, NodeStatus, Receipt, TlsChoice
-from .client.arguments import LEFT, not_shared
+from .client.arguments import LEFT, not_shared, timeout_checked
 from .client.follow import FollowedLog as AsyncFollowedLog
 from .errors import Unavailable
+
+if TYPE_CHECKING:
+    from . import embedding
+    from .config import ReplicaConfig
+    from .state_machine import StateMachine
 
 _T = TypeVar("_T")
 
@@ -176,6 +183,96 @@ class FollowedLog(Iterator[LogEntry]):
                 self._undelivered = None
 
 
+class EmbeddedReplica(Client):
+    """A thread-safe, blocking version of ``replog.EmbeddedReplica``. Create it with ``replog.blocking.open_replica``.
+
+    It has every method of the blocking ``Client``. Once the replica has failed, they raise ``Unavailable``.
+    """
+
+    @property
+    def _replica(self) -> embedding.EmbeddedReplica:
+        return cast("embedding.EmbeddedReplica", self._runner.client)
+
+    def status(self, *, timeout: float = 2.0) -> NodeStatus:
+        """Return this replica's status, without a network request.
+
+        Args:
+            timeout: Not used. It is accepted so that the replica can stand in for a ``Client``.
+        """
+
+        async def report() -> NodeStatus:
+            return self._replica.status()
+
+        return self._runner.call(report())
+
+    def leadership(self) -> Iterator[Term]:
+        """Yield a ``Term`` each time this replica becomes the leader. See ``replog.EmbeddedReplica.leadership``.
+
+        The iteration ends when the replica is closed or fails.
+
+        Example:
+            ```python
+            for term in replica.leadership():
+                while not term.wait(timeout=60):
+                    send_report(fence=term.fence)
+            ```
+        """
+        terms: AsyncIterator[embedding.Term] | None = None
+
+        async def step() -> embedding.Term | None:
+            nonlocal terms
+            terms = terms or self._replica.leadership()
+            return await anext(terms, None)
+
+        with suppress(Unavailable):
+            while (term := self._runner.call(step())) is not None:
+                yield Term(self._runner, term)
+
+
+class Term:
+    """One period in which a blocking embedded replica is the leader. See ``replog.Term``.
+
+    A thread cannot be cancelled, so the leader's work must check ``is_active`` or sleep in ``wait``.
+    """
+
+    def __init__(self, runner: _Runner, term: embedding.Term) -> None:
+        self._runner = runner
+        self._term = term
+
+    def __repr__(self) -> str:
+        return repr(self._term)
+
+    @property
+    def fence(self) -> int:
+        """The fencing token. It is larger than that of every earlier term of any node in the cluster."""
+        return self._term.fence
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the replica still leads in this term, as far as it knows."""
+        return self._term.is_active
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until the term ends, and return whether it has ended.
+
+        Args:
+            timeout: The most seconds to wait. None waits without a limit.
+        """
+        timeout_s = None if timeout is None else timeout_checked(timeout)
+
+        async def wait_for_end() -> None:
+            async with asyncio.timeout(timeout_s):
+                await self._term.wait()
+
+        try:
+            self._runner.call(wait_for_end())
+        except Unavailable:  # The replica is closing.
+            return True
+        except TimeoutError:
+            pass
+        return not self.is_active
+
+
 class _Call(Generic[_T]):
     """A coroutine that runs on the client's event loop while the calling thread waits for its result.
 
@@ -222,7 +319,10 @@ class _Runner:
 
     client: client_module.Client
 
-    def __init__(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
+    def __init__(
+        self, connected: AbstractAsyncContextManager[client_module.Client], on_failed: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_failed = on_failed
         self._process = os.getpid()
         # Reentrant, because a signal handler or __del__ may call the client during a call.
         self._lock = threading.RLock()
@@ -241,6 +341,7 @@ class _Runner:
         except BaseException as error:
             if self._started.done():
                 self._failure = error
+                self._on_failed()
             else:
                 self._started.set_exception(error)
 
@@ -252,6 +353,9 @@ class _Runner:
                 self._started.set_result(None)
                 await self._leave.wait()
         finally:
+            with self._lock:  # The block also ends by itself, if an embedded replica fails.
+                self._is_closed = True
+            await asyncio.sleep(0)  # Let the calls start that were accepted before.
             calls = asyncio.all_tasks() - {asyncio.current_task()}
             if calls:  # Closing the client has already failed these calls.
                 await asyncio.wait(calls, timeout=LEAVING_S)
@@ -275,7 +379,7 @@ class _Runner:
             with self._lock:  # The lock ensures that no call starts after shutdown has begun.
                 if self._is_closed:
                     coroutine.close()
-                    raise Unavailable(LEFT)
+                    raise Unavailable(LEFT if self._failure is None else f"this replica has failed: {self._failure}")
                 self._loop.call_soon_threadsafe(call.begin)
             return call.wait()
         except BaseException:
@@ -308,7 +412,8 @@ class _Runner:
         with self._lock:
             self._is_closed = True
         if self._thread.ident is not None and self._started.exception() is None:
-            self._loop.call_soon_threadsafe(self._leave.set)
+            with suppress(RuntimeError):  # A failure has already closed the loop.
+                self._loop.call_soon_threadsafe(self._leave.set)
             # The garbage collector may close an unreferenced client from that client's own thread.
             if threading.get_ident() != self._thread.ident:
                 self._thread.join()
@@ -334,3 +439,60 @@ def connect(
         yield Client(runner)
     finally:
         runner.leave()
+
+
+class _Interrupter:
+    """Ends a ``with`` block in the main thread as Ctrl-C does. Other threads cannot be interrupted."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._is_armed = threading.current_thread() is threading.main_thread()
+        self.has_interrupted = False
+
+    def interrupt(self) -> None:
+        """Raise ``KeyboardInterrupt`` in the block, unless it has ended or the program handles ``SIGINT`` itself."""
+        with self._lock:
+            main = threading.main_thread().ident
+            if self._is_armed and main and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+                self.has_interrupted = True
+                signal.pthread_kill(main, signal.SIGINT)
+
+    def disarm(self) -> None:
+        with self._lock:
+            self._is_armed = False
+
+
+@contextmanager
+def open_replica(
+    config: ReplicaConfig | str | Path,
+    machine: StateMachine,
+    *,
+    options: ClientOptions | None = None,
+    exit_on_failure: bool = False,
+) -> Iterator[EmbeddedReplica]:
+    """Return a context manager that runs a replica in background threads. See ``replog.open_replica`` for the
+    arguments and other errors.
+
+    If the replica fails, its calls raise ``Unavailable``, and leaving the block raises the replica's exception. A block
+    in the main thread is also interrupted, as by Ctrl-C, unless the program has its own ``SIGINT`` handler.
+
+    Raises:
+        RuntimeError: The process cannot start another thread.
+    """
+    from .embedding import open_replica as open_async  # A program that only connects need not import the node.
+
+    interrupter = _Interrupter()
+    opened = open_async(config, machine, options=options, exit_on_failure=exit_on_failure)
+    runner = _Runner(opened, interrupter.interrupt)
+    try:
+        try:
+            runner.start()
+            yield EmbeddedReplica(runner)
+        finally:
+            interrupter.disarm()
+    finally:
+        try:
+            runner.leave()
+        except Exception as failure:
+            failure.__suppress_context__ |= interrupter.has_interrupted  # Hide the artificial KeyboardInterrupt.
+            raise

@@ -37,10 +37,10 @@ def connect(
         ValueError: ``endpoints`` is empty or has an invalid address, or ``name`` is invalid.
         ImportError: ``options.tracing`` is set but OpenTelemetry is not installed.
     """
-    return _ClientContext(lambda: _client_class(options)(endpoints, name=name, options=options, tls=tls))
+    return ClientContext(lambda: client_class(options)(endpoints, name=name, options=options, tls=tls))
 
 
-class _ClientContext(AbstractAsyncContextManager[Client]):
+class ClientContext(AbstractAsyncContextManager[Client]):
     """The context manager that ``connect`` returns.
 
     It is a class because asyncio closes all remaining async generators concurrently at shutdown. A generator of the
@@ -68,7 +68,8 @@ class _ClientContext(AbstractAsyncContextManager[Client]):
             raise self._client._failure
 
 
-def _client_class(options: ClientOptions | None) -> type[Client]:
+def client_class(options: ClientOptions | None) -> type[Client]:
+    """Return the client class for ``options``: the traced one if they ask for tracing."""
     if not isinstance(options, ClientOptions) or not options.tracing:
         return Client
     try:

@@ -4,14 +4,14 @@ The node schedules the driver's turns (event-loop iterations). A peer message or
 immediately, because a commit is waiting for it. Client requests are handled from a separate task, so that all ready
 connections are batched into one turn.
 
-Every turn and query goes through ``guarded``, and any exception from one stops the node through ``fail``. The node is
+Every turn goes through ``guarded``, and any exception from one stops the node through ``fail``. The node is
 fail-stop: after a failure it sends, applies and writes nothing.
 """
 
 from __future__ import annotations
 
-import math
 import random
+import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -23,7 +23,7 @@ from replog.apply.applier import Applier
 from replog.apply.fixed_stack import share_process
 from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import BASE_CLUSTER_VERSION
-from replog.errors import Unavailable, leaves
+from replog.errors import leaves
 from replog.net.memory_budget import Budget
 from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import node_name
@@ -37,6 +37,7 @@ from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.status import NodeStatus
 
 from .assembly import Origin, assemble_driver
+from .clients.queries import answer_query
 from .driver.driver import Driver
 from .driver.reconcile import reconcile
 from .driver.stage_latency import LONG_TURN_S
@@ -45,7 +46,6 @@ from .interface.events import (
     Event,
     HandOver,
     PrepareToStop,
-    SlotAwaited,
     StopApplying,
 )
 from .interface.ports import Ports
@@ -106,7 +106,11 @@ class Node:
         self._parked: trio.lowlevel.Task | None = None
         self._alarm = Alarm(self._on_alarm)
         self._failure: BaseException | None = None
-        self._is_inside = False
+        self._is_inside = self._has_ended = False
+        self._turn_lock = threading.Lock()
+        """Held during a turn, and while the embedding program reads the state."""
+        self.on_changed: Callable[[], None] | None = None
+        """Called after each turn, and when the node fails. The embedding program sets it."""
         self.is_forked_off = False
         """Whether this process is a forked child of the process that runs the node."""
         self._cancel_scope = trio.CancelScope(shield=True)
@@ -208,6 +212,8 @@ class Node:
                     is_stopping.set()
         finally:
             if not self.is_forked_off:
+                with self._turn_lock:
+                    self._has_ended = True
                 self.log_port.close()
                 self.driver.jobs.close()
                 if self._failure is not None:
@@ -284,6 +290,8 @@ class Node:
         self.log_port.abandon()
         self.transport.close()
         self._cancel_scope.cancel()
+        if self.on_changed is not None:
+            self.on_changed()
 
     def on_forked(self) -> None:
         """Disable the node in a forked child process: the child never runs the driver and performs no shutdown."""
@@ -293,7 +301,7 @@ class Node:
 
     @trio.lowlevel.enable_ki_protection
     def guarded(self, act: Callable[..., _T], *arguments: Any) -> _T | None:
-        """Call ``act``, a driver iteration or a query, and return its result. Any exception fails the node.
+        """Call ``act``, a driver iteration, and return its result. Any exception fails the node.
 
         Returns None if the node has already failed or if ``act`` raises. ``KeyboardInterrupt`` is deferred until the
         call ends, so that it cannot be mistaken for a failing command. If ``apply`` or ``query`` forks and the child
@@ -303,12 +311,14 @@ class Node:
             return None
         assert not self._is_inside, act
         self._is_inside = True
+        self._turn_lock.acquire()
         try:
             return act(*arguments)
         except BaseException as error:
             self.fail(error)
             return None
         finally:
+            self._turn_lock.release()
             self._is_inside = False
             if self.is_forked_off:
                 end_child()
@@ -342,6 +352,8 @@ class Node:
         if driver.deadline_s != self._alarm.at_s:
             self._alarm.set(driver.deadline_s)
         self.link_handler.on_turn_taken()
+        if self.on_changed is not None:
+            self.on_changed()
 
     def _on_alarm(self) -> None:
         self.driver.is_due = True
@@ -375,20 +387,40 @@ class Node:
 
     # --- calls from the embedding program ---
 
-    def answer_stale(self, request: bytes) -> tuple[bytes, bool] | None:
-        """Run a query on this node's local, possibly stale state. Return the answer and whether the query failed.
+    @trio.lowlevel.enable_ki_protection
+    def query_between_turns(self, request: bytes, min_slot: int = 0) -> tuple[bytes, bool, int] | None:
+        """Run a stale read in the calling thread, which may be any thread, if that needs no waiting.
 
-        Returns None if a slot is still partly applied after one more driver iteration; the caller should retry.
+        Returns:
+            The answer, whether the query failed, and the last applied slot. None if the node is busy, behind or
+            stopped; the read must then go through the driver.
 
         Raises:
-            Unavailable: The node has failed.
+            StorageError: The state could not be read. The caller must pass the error to ``fail`` on the node's loop.
         """
-        if self.applier.is_inside_slot or self.driver.apply_queue.deadline_s < math.inf:
-            self.put_and_run_turn(SlotAwaited())
-        answered = None if self.applier.is_inside_slot else self.guarded(self.driver.answer_stale, request)
-        if self._failure is not None:
-            raise Unavailable("this replica has failed; see the error that stopped it") from self._failure
-        return answered
+        if not self._turn_lock.acquire(blocking=False):
+            return None
+        try:
+            driver = self.driver
+            if self.is_stopped or not (driver.jobs.has_state and driver.clients.reads.may_answer_now(min_slot)):
+                return None
+            # Outside trio, a signal handler can raise these in the middle of the query. They are not its failure.
+            signals = () if trio.lowlevel.in_trio_run() else (KeyboardInterrupt, SystemExit)
+            return *answer_query(driver.applier, request, signals), driver.applied_through
+        finally:
+            self._turn_lock.release()
+            if self.is_forked_off:
+                end_child()
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that stopped the node, if any."""
+        return self._failure
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the node has failed or shut down. Its stores may be closed."""
+        return self._failure is not None or self._has_ended
 
     def status(self) -> NodeStatus:
         """Return this node's status report."""

@@ -32,12 +32,15 @@ def checked(answer: bytes) -> bytes:
 
 
 @trio.lowlevel.enable_ki_protection
-def answer_query(state: Queried, request: bytes) -> tuple[bytes, bool]:
+def answer_query(state: Queried, request: bytes, passed_on: tuple[type[BaseException], ...] = ()) -> tuple[bytes, bool]:
     """Run a query, and return its answer and whether it failed. The answer of a failed query is the error text.
 
     ``query`` is user code and may raise anything. A real Ctrl-C is deferred meanwhile, so a ``KeyboardInterrupt`` also
     counts as a failure of the query. The query runs in its own ``contextvars`` context. The recursion limit is restored
     afterwards, because a low limit would crash the node.
+
+    Args:
+        passed_on: Exception types to raise instead of treating them as a failure of the query.
 
     Raises:
         StorageError: The state could not be read, even if ``query`` caught the error. The answer would be wrong.
@@ -47,6 +50,8 @@ def answer_query(state: Queried, request: bytes) -> tuple[bytes, bool]:
         answer, is_failed = checked(Context().run(state.query, request)), False
     except BaseException as error:
         set_limit(limit)
+        if issubclass(type(error), passed_on):
+            raise
         BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive, which may be huge
         answer, is_failed = error_text(error), True
     if get_limit() != limit:

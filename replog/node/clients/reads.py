@@ -2,10 +2,16 @@
 
 Reads are answered in fair order, so a client with many reads does not delay the others. A failing query affects only
 the client that sent it.
+
+A read that depends on this node's progress, because it has a ``min_slot`` or runs on a follower, waits for at most
+``WAIT_S_MAX``. It is then refused, and its client tries the leader.
 """
 
 from __future__ import annotations
 
+import heapq
+import itertools
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
@@ -16,7 +22,7 @@ from replog.histogram import Histogram
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import Attempt, ClientLink, SendToClient
 from replog.paxos.effects import ReadReady, Refusal
-from replog.wire.client_messages import Query, QueryAnswers, QueryRefused
+from replog.wire.client_messages import BEHIND, Query, QueryAnswers, QueryRefused
 
 from .fair_queue import FairQueue
 from .position import NodePosition
@@ -30,6 +36,8 @@ ANSWERS_A_TURN_BYTES = 8 * 2**20
 """
 UNVERIFIED_BYTES_MAX = 8 * 2**20
 """The limit on answers that wait for a certificate. Further queries run once those have been sent."""
+WAIT_S_MAX = 1.0
+"""How long a read may wait for its ``min_slot``, or for a follower to obtain and apply a read index."""
 _REQUEST_BYTES = 64
 """The approximate memory overhead of one request."""
 _REQUEST_COST = 100
@@ -51,7 +59,8 @@ class _PendingRead:
     caller: Caller
     message: Query
     weight_bytes: int
-    received_at_s: float = 0.0
+    received_at_s: float
+    overdue_at_s: float = math.inf
     answered: int = 0
 
     @property
@@ -100,6 +109,11 @@ class ClientReads:
         self._quota = quota
         self._pending: dict[int, _PendingRead] = {}
         self._waiting: list[ReadReady] = []
+        self._early: list[tuple[int, int, _PendingRead]] = []
+        """A heap of the reads that wait only for their ``min_slot``, with that slot and their order of arrival."""
+        self._arrivals = itertools.count()
+        self.overdue_at_s = math.inf
+        """The time from which ``refuse_overdue`` may have a read to refuse."""
         self._due: FairQueue[_PendingRead] = FairQueue()
         self._held: dict[ClientLink, deque[_PendingRead]] = {}
         """Reads that are parked because their connection is full. They are released one at a time as it drains, so that
@@ -119,15 +133,22 @@ class ClientReads:
 
     def are_ready(self) -> bool:
         """Return whether any confirmed or stale read has buffer space on its connection for the answer."""
-        if self._due.count or self._waiting:
+        is_early_due = self._early and self._early[0][0] <= self._position.applied_through
+        if self._due.count or self._waiting or is_early_due:
             return self._unverified_bytes < UNVERIFIED_BYTES_MAX
         return max(map(self._free_bytes, self._held)) > 0 if self._held else False
+
+    def may_answer_now(self, min_slot: int) -> bool:
+        """Return whether a stale read may run on the current state, without being queued here."""
+        position = self._position
+        if position.applier.is_inside_slot or position.applier.is_refuted:
+            return False
+        return min_slot <= position.applied_through <= position.verified_through
 
     def begin(self, caller: Caller, message: Query, now_s: float) -> int:
         """Register a linearizable read, and return its id."""
         self._next_id += 1
-        read = self._pending[self._next_id] = self._reserve(caller, message)
-        read.received_at_s = now_s
+        self._pending[self._next_id] = self._reserve(caller, message, now_s)
         return self._next_id
 
     def forget(self, link: ClientLink) -> None:
@@ -141,11 +162,31 @@ class ClientReads:
         read = self._pending.pop(read_id, None)
         if read is None:
             return  # the client has disconnected
-        self._release(read)
-        link, message = read.caller.link, read.message
-        self._send(link, QueryRefused(message.first_id, len(message.requests), refusal.value, REASONS[refusal]), 0)
+        self._refuse(read, refusal.value, REASONS[refusal])
         if refusal is Refusal.NOT_LEADER:
-            self._redirect(link)
+            self._redirect(read.caller.link)
+
+    def _refuse(self, read: _PendingRead, code: str, reason: str) -> None:
+        self._release(read)
+        self._send(read.caller.link, QueryRefused(read.message.first_id, len(read.message.requests), code, reason), 0)
+
+    def refuse_overdue(self, now_s: float, *, is_leading: bool) -> None:
+        """Refuse the reads that have waited too long for this node, and redirect their clients unless it leads."""
+        overdue = [read for _, _, read in self._early if read.overdue_at_s <= now_s]
+        self._early = [entry for entry in self._early if entry[2].overdue_at_s > now_s]
+        heapq.heapify(self._early)
+        for read_id in [read_id for read_id, read in self._pending.items() if read.overdue_at_s <= now_s]:
+            overdue.append(self._pending.pop(read_id))
+        self._waiting = [ready for ready in self._waiting if not self._pending.keys().isdisjoint(ready.read_ids)]
+        for read in overdue:
+            self._refuse(
+                read, BEHIND, f"this node has applied only up to slot {self._position.applied_through}"
+            )
+            if not is_leading and self._is_connected(read.caller.link):
+                self._redirect(read.caller.link)
+        left = [*self._pending.values(), *(read for _, _, read in self._early)]
+        next_s = min((read.overdue_at_s for read in left), default=math.inf)
+        self.overdue_at_s = max(next_s, now_s + WAIT_S_MAX / 10)  # limits how often all reads are scanned
 
     def refuse_waiting(self) -> None:
         """Reject the linearizable reads that are waiting for their read index to be applied, after losing leadership.
@@ -184,18 +225,27 @@ class ClientReads:
                 if (read := self._pending.get(read_id)) is not None:
                     self.confirming_us.add(int(1e6 * (now_s - read.received_at_s)))
 
-    def answer_soon(self, caller: Caller, message: Query) -> None:
-        """Queue a stale read. It is answered in this driver iteration if the client's connection has buffer space."""
-        self._put_due(self._reserve(caller, message))
+    def answer_soon(self, caller: Caller, message: Query, now_s: float = 0.0) -> None:
+        """Queue a stale read. It is answered once its ``min_slot`` is applied and its connection has buffer space."""
+        self._put_due_or_early(self._reserve(caller, message, now_s))
 
-    def _reserve(self, caller: Caller, message: Query) -> _PendingRead:
+    def _reserve(self, caller: Caller, message: Query, now_s: float) -> _PendingRead:
         weight_bytes = self._quota.weight(size_of_requests(message))
-        read = _PendingRead(caller, message, weight_bytes)
+        read = _PendingRead(caller, message, weight_bytes, now_s)
+        if message.min_slot or message.is_local:
+            read.overdue_at_s = now_s + WAIT_S_MAX
+            self.overdue_at_s = min(self.overdue_at_s, read.overdue_at_s)
         self._quota.add(caller.tenant, weight_bytes)
         return read
 
     def _release(self, read: _PendingRead) -> None:
         self._quota.add(read.caller.tenant, -read.weight_bytes)
+
+    def _put_due_or_early(self, read: _PendingRead) -> None:
+        if read.message.min_slot > self._position.applied_through:
+            heapq.heappush(self._early, (read.message.min_slot, next(self._arrivals), read))
+        else:
+            self._put_due(read)
 
     def _put_due(self, read: _PendingRead) -> None:
         self._due.put(read.caller.tenant, read, read.cost)
@@ -207,6 +257,8 @@ class ClientReads:
         """
         if self._waiting:
             self._gather_due()
+        while self._early and self._early[0][0] <= self._position.applied_through:
+            self._put_due(heapq.heappop(self._early)[2])
         for link in list(self._held):
             self._put_next_due(link)
         due, rest = self._due, list[_PendingRead]()
@@ -260,7 +312,7 @@ class ClientReads:
                 continue
             for read_id in ready.read_ids:
                 if read_id in self._pending:
-                    self._put_due(self._pending.pop(read_id))
+                    self._put_due_or_early(self._pending.pop(read_id))
 
     def _answer(self, read: _PendingRead, answer: Answer, is_over: Callable[[], bool]) -> int:
         """Run a message's queries and return the size of their answers in bytes.

@@ -151,6 +151,8 @@ class ClientDispatcher:
             if inbox.waiting.count and is_over():
                 break
         self._submission_queue.go_on(now_s)
+        if now_s >= self._clients.reads.overdue_at_s:
+            self._clients.reads.refuse_overdue(now_s, is_leading=self._replica.is_leading)
         if self._clients.subscriptions.are_any:
             self._clients.subscriptions.send_away(now_s)
 
@@ -293,12 +295,14 @@ class ClientDispatcher:
             return
         if message.is_stale:
             self.reads_stale += len(message.requests)
-            reads.answer_soon(caller, message)
+            reads.answer_soon(caller, message, now_s)
             return
         replica = self._replica
-        is_full = replica.is_leading and reads.under_way >= replica.options.reads_waiting_max
+        is_on_follower = message.is_local and not replica.is_leading and self._jobs.has_state
+        is_full = (replica.is_leading or is_on_follower) and reads.under_way >= replica.options.reads_waiting_max
+        start_read = replica.read_on_follower if is_on_follower else replica.read
         read_id = reads.begin(caller, message, now_s)
-        refusal = Refusal.OVERLOADED if is_full else replica.read(read_id)
+        refusal = Refusal.OVERLOADED if is_full else start_read(read_id)
         if refusal is None:
             self.reads += len(message.requests)
         else:

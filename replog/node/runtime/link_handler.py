@@ -12,9 +12,11 @@ import trio
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
 from replog.node.event_log import EventLog
+from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
+    ClientOpened,
     ClientsLookedAt,
     Event,
     LinkDrained,
@@ -71,7 +73,7 @@ class LinkHandler:
         self._ballot_bound: BallotBound
         self._genesis = b""
         self._profile = BASE_PROFILE
-        self._clients: dict[int, Link] = {}
+        self._clients: dict[int, ClientLink] = {}
         self._client_count = 0
         self._paused: dict[int, trio.Event] = {}
 
@@ -86,7 +88,7 @@ class LinkHandler:
 
     # --- ``ports.ClientPort`` ---
 
-    def find(self, client: int) -> Link | None:
+    def find(self, client: int) -> ClientLink | None:
         return self._clients.get(client)
 
     # --- ``transport.Handler`` ---
@@ -129,13 +131,21 @@ class LinkHandler:
         self._put(PeerClosed(peer))
 
     def on_client_opened(self, link: Link) -> None:
-        self._client_count += 1
-        link.number = self._client_count
-        self._clients[link.number] = link
+        self._register(link)
         link.on_drained = lambda: self._put(LinkDrained(link.number))
         self._put(self.handshake.opened(link.number, link.principal, link.profile))
 
-    def on_client_closed(self, link: Link) -> None:
+    def open_in_process(self, link: ClientLink) -> None:
+        """Accept the connection of the program that embeds this node. It needs no handshake and has every role."""
+        self._register(link)
+        self._put(ClientOpened(link.number))
+
+    def _register(self, link: ClientLink) -> None:
+        self._client_count += 1
+        link.number = self._client_count
+        self._clients[link.number] = link
+
+    def on_client_closed(self, link: ClientLink) -> None:
         del self._clients[link.number]
         self._put(ClientClosed(link.number))
 

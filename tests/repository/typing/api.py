@@ -94,6 +94,10 @@ async def embed(folder: str) -> None:
         assert_type(await replica.submit(b"1"), replog.Receipt)
         assert_type(await replica.read(b"", consistency="stale"), replog.Answer)
         assert_type(replica.status(), replog.NodeStatus)
+        async for term in replica.leadership():
+            async with term:
+                assert_type(term, replog.Term)
+                assert_type(term.fence, int)
     await replog.run_replica(config, Counter())
 
 

@@ -45,6 +45,7 @@ WRONG: Mapping[str, Sequence[object]] = {
     "incarnations": (*NO_MAPPING, {"n4": "xyz"}, {"n4": "00" * 17}),
     "if_version": NO_COUNT,
     "from_slot": NO_COUNT,
+    "min_slot": (*NO_COUNT[1:], False, None),
     "genesis": (None, 7, b"a"),
     "tls": (7, True, b"certificates", ["certificates"]),
 }

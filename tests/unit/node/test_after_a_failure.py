@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import msgspec
 import pytest
@@ -17,7 +18,7 @@ import trio
 
 from replog.apply.applier import Applier
 from replog.apply.submissions import OpenSession, session_key
-from replog.errors import StorageError, Unavailable
+from replog.errors import StorageError
 from replog.node.server import Node
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
@@ -246,10 +247,9 @@ async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
     """Not even the program that it lives in."""
     async with stage(tmp_path) as cluster:
         victim = cluster[1]
-        assert victim.node.answer_stale(b"a") == (b"0", False)
+        assert victim.node.query_between_turns(b"a") == (b"0", False, ANY)
         victim.node.fail(Broken("on purpose"))
-        with pytest.raises(Unavailable):
-            victim.node.answer_stale(b"a")
+        assert victim.node.query_between_turns(b"a") is None
         await victim.ended()
 
 
@@ -293,8 +293,8 @@ async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
     async with stage(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(1, True, [b"exit", b"memory", b"disk"])]))
-        assert cluster[1].node.answer_stale(b"exit") == (b"SystemExit: 3", True)
-        assert cluster[1].node.answer_stale(b"disk") == (b"StorageError: of its own", True)
+        assert cluster[1].node.query_between_turns(b"exit") == (b"SystemExit: 3", True, ANY)
+        assert cluster[1].node.query_between_turns(b"disk") == (b"StorageError: of its own", True, ANY)
         assert await is_serving(cluster[1])
         link.close()
 
@@ -402,7 +402,7 @@ def test_an_interrupt_waits_until_the_turn_is_over(tmp_path: Path, how: str) -> 
                     case "query":
                         await client.query(b"^c", timeout=DEADLINE_S)
                     case "query in place":
-                        assert cluster[1].node.answer_stale(b"^c") == (b"0", False)
+                        assert cluster[1].node.query_between_turns(b"^c") == (b"0", False, ANY)
                 await trio.sleep(DEADLINE_S)
 
     with pytest.raises(BaseException) as raised:  # noqa: PT011 - it may come in a group

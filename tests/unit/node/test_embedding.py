@@ -72,9 +72,9 @@ async def test_a_life_whose_program_read_in_the_middle_of_a_slot_is_lived_again(
         async with replog.connect([config.members[NodeId(1)]]) as client, trio.open_nursery() as calls:
             calls.start_soon(client.submit_many, [b"a"] * 50)
             await eventually(lambda: node.applier.is_inside_slot)
-            while (answered := node.answer_stale(b"a")) is None:
+            while (answered := node.query_between_turns(b"a")) is None:
                 await trio.lowlevel.checkpoint()
-            assert answered == (b"50", False)
+            assert answered[:2] == (b"50", False)
         nursery.cancel_scope.cancel()
     replayed = replay_record(path, lambda _line: None)
     assert (replayed.difference, replayed.ended) == (None, "")
@@ -269,7 +269,7 @@ async def test_an_unformatted_directory_is_refused(tmp_path: Path, unused_ports:
 async def test_members_that_are_not_the_founded_ones_are_refused(tmp_path: Path, unused_ports: list[int]) -> None:
     """A quorum of other members would be no quorum."""
     config = formatted(tmp_path, 1, unused_ports)
-    with pytest.raises(ConfigError, match=r"no address of n2, n3"):
+    with pytest.raises(ConfigError, match=r"no address is known for n2, n3"):
         await opened(attrs.evolve(config, members={NodeId(1): "127.0.0.1:1"}))
 
 

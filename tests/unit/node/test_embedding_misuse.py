@@ -68,7 +68,7 @@ async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> No
         replica.status()
 
 
-@pytest.mark.parametrize("config", [{"data_dir": "x"}, "replica.toml", Path("replica.toml"), None])
+@pytest.mark.parametrize("config", [{"data_dir": "x"}, b"replica.toml", None])
 async def test_what_is_no_config(config: Any) -> None:
     """The message names what reads a file."""
     with pytest.raises(TypeError, match=r"replog.load_config\(path\) reads a file"):
@@ -83,11 +83,9 @@ async def entered(opened: Any) -> None:
         await opened
 
 
-@pytest.mark.parametrize("run", [replog.open_replica, replog.run_replica])
-def test_a_replica_in_an_asyncio_program(run: Any, config: replog.ReplicaConfig) -> None:
-    """It says where a replica lives, and what asyncio programs use."""
-    with pytest.raises(RuntimeError, match=r"a replica must run under trio\..* replog\.connect"):
-        asyncio.run(entered(run(config, Ledger())))
+def test_run_replica_under_asyncio_points_to_open_replica(config: replog.ReplicaConfig) -> None:
+    with pytest.raises(RuntimeError, match=r"must run under trio\..* replog\.open_replica"):
+        asyncio.run(replog.run_replica(config, Ledger()))
 
 
 @pytest.mark.parametrize(

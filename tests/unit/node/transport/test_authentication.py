@@ -21,7 +21,7 @@ from replog.client import connect
 from replog.client.admin.requests import ask_cluster
 from replog.client.admin.status_poll import ask_part, survey
 from replog.config import ReplicaConfig
-from replog.embedding import _ask_all, run_replica
+from replog.embedding.runner import _ask_all, run_replica
 from replog.errors import ConfigError, Refused, Unavailable
 from replog.net.dial import connected_socket, dial, greet
 from replog.net.link import Link, LinkClosed, Untrusted

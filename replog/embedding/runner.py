@@ -1,11 +1,4 @@
-"""Run a replica inside a trio program.
-
-Use ``open_replica`` in a program that also submits commands, and ``run_replica`` in one that only serves the log.
-Commands from the embedding program go to the leader over TCP like those of any client, so they run exactly once and
-survive a leader change. Stale queries are answered in-process.
-
-A failure of the replica always propagates to the program as an exception.
-"""
+"""Run a replica on trio: open its data directory and its sockets, and run the node until it is cancelled or fails."""
 
 from __future__ import annotations
 
@@ -20,40 +13,31 @@ from typing import Any, Final
 import attrs
 import trio
 
-from .admin_http.listener import AdminListener
-from .admin_http.routes import Routes, is_name_of_this_machine
-from .client import Answer, Client, ClientOptions, Consistency, Receipt, connect
-from .client.admin.status_poll import ask_part, look, report_fields
-from .client.arguments import payload_checked
-from .client.core.reads import query_failed
-from .client.follow import FollowedLog
-from .errors import ConfigError, Lacking, ReplogError, SetBack, Unavailable
-from .net.resolver import describe_dns_error
-from .net.tls.credentials import Credentials
-from .node.event_log import SteadyLog
-from .node.monitoring.admin_source import AdminSource
-from .node.recording.recorder import Recorder
-from .node.server import Node, unwrapped
-from .node.settings import ReplicaConfig
-from .node.state_jobs.witnesses import REASON, is_misplaced
-from .node.transport.authentication import TlsPolicy
-from .node.transport.bind_checks import check_exposure, unreachable_reason
-from .paxos.ballot import node_name
-from .process.fork import close_descriptor, own
-from .process.logger import Logger
-from .process.resources import lacking, small_limits
-from .state_machine import StateMachine
-from .storage.datadir.create import cluster_bytes
-from .storage.datadir.genesis import copy_genesis_to_state
-from .storage.datadir.known_peers import KnownPeers
-from .storage.datadir.layout import Identity, open_directory
-from .storage.state.environment import remove_directory
-from .storage.state.lmdb_store import LmdbStateStore
-from .wire.addresses import split_address
-from .wire.principal import identity_mismatch
-from .wire.status import NodeStatus
-
-log = Logger(__name__)
+from replog.admin_http.listener import AdminListener
+from replog.admin_http.routes import Routes, is_name_of_this_machine
+from replog.client.admin.status_poll import ask_part, look, report_fields
+from replog.errors import ConfigError, Lacking, SetBack, Unavailable
+from replog.net.resolver import describe_dns_error
+from replog.net.tls.credentials import Credentials
+from replog.node.monitoring.admin_source import AdminSource
+from replog.node.recording.recorder import Recorder
+from replog.node.server import Node, unwrapped
+from replog.node.settings import ReplicaConfig
+from replog.node.state_jobs.witnesses import is_misplaced
+from replog.node.transport.authentication import TlsPolicy
+from replog.node.transport.bind_checks import check_exposure, unreachable_reason
+from replog.paxos.ballot import node_name
+from replog.process.fork import close_descriptor, own
+from replog.process.resources import lacking, small_limits
+from replog.state_machine import StateMachine
+from replog.storage.datadir.create import cluster_bytes
+from replog.storage.datadir.genesis import copy_genesis_to_state
+from replog.storage.datadir.known_peers import KnownPeers
+from replog.storage.datadir.layout import Identity, open_directory
+from replog.storage.state.environment import remove_directory
+from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.wire.addresses import split_address
+from replog.wire.principal import identity_mismatch
 
 ADMIN_TIMEOUT_S: Final = 1.0
 """The status page shows a node as unreachable if its status takes longer than this."""
@@ -88,6 +72,8 @@ async def run_replica(
         RuntimeError: The caller is not running under trio.
     """
     check_arguments(config, machine)
+    if not trio.lowlevel.in_trio_run():
+        raise RuntimeError("run_replica must run under trio. In an asyncio program, use replog.open_replica.")
     with _opened_node(config, machine, recorder) as node:
         listeners = await _listen(node)
         sockets = _ListeningSockets(listeners)
@@ -154,7 +140,6 @@ def check_arguments(config: object, machine: object) -> None:
 
     Raises:
         TypeError: ``config`` or ``machine`` has the wrong type.
-        RuntimeError: The caller is not running under trio.
     """
     if isinstance(machine, type):
         name = machine.__name__
@@ -164,11 +149,6 @@ def check_arguments(config: object, machine: object) -> None:
     if not isinstance(config, ReplicaConfig):
         raise TypeError(
             f"config must be a replog.ReplicaConfig, not {config!r:.100}; replog.load_config(path) reads a file"
-        )
-    if not trio.lowlevel.in_trio_run():
-        raise RuntimeError(
-            "a replica must run under trio. In an asyncio program, run it in its own thread or as a process "
-            "(replog serve), and use it with replog.connect: docs/guide/embedding.md has an example."
         )
 
 
@@ -299,140 +279,3 @@ async def _bound(of: Node) -> Sequence[trio.SocketListener]:
             raise exhausted from error
         step = _PERMANENT_BIND_ADVICE.get(error.errno or 0, "set bind to another address")
         raise ConfigError(f"{what}: {error.strerror or error}; {step}.") from error
-
-
-class EmbeddedReplica:
-    """A running replica together with a client of its cluster. Create it with ``open_replica``.
-
-    Use it only inside the ``async with`` block and from the same trio event loop. Other uses raise the same errors as
-    ``replog.Client``. From other threads, use ``replog.blocking``.
-    """
-
-    def __init__(self, node: Node, client: Client) -> None:
-        self._node = node
-        self._client = client
-
-    async def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:  # noqa: ASYNC109
-        """Append a command to the log and wait until it has been applied. See ``Client.submit``."""
-        return await self._client.submit(payload, timeout=timeout)
-
-    async def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:  # noqa: ASYNC109
-        """Append several commands in order and wait for all of them. See ``Client.submit_many``."""
-        return await self._client.submit_many(payloads, timeout=timeout)
-
-    async def query(
-        self,
-        request: bytes,
-        *,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,  # noqa: ASYNC109
-    ) -> bytes:
-        """Run a read-only query. This replica answers stale queries in-process. See ``Client.query``."""
-        return (await self.read(request, consistency=consistency, timeout=timeout)).reply
-
-    async def read(
-        self,
-        request: bytes,
-        *,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,  # noqa: ASYNC109
-    ) -> Answer:
-        """Run a query and return the reply with the last applied slot. See ``Client.read``.
-
-        This replica answers stale queries in-process.
-
-        Raises:
-            Unavailable: Also raised for a stale query if this replica is a witness, which has no state, or is busy
-                applying one slot for the whole ``timeout``.
-        """
-        if consistency != "stale":
-            return await self._client.read(request, consistency=consistency, timeout=timeout)
-        deadline_s = self._client._deadline_s(timeout)  # This also rejects other threads, which would crash the node.
-        await trio.lowlevel.checkpoint()
-        if not self._node.driver.jobs.has_state:
-            raise Unavailable(f"{REASON}; use a linearizable read, which another node answers.")
-        while (answered := self._node.answer_stale(payload_checked(request, "request"))) is None:
-            if trio.current_time() >= deadline_s:
-                raise Unavailable(
-                    "the stale query timed out because this replica is still in the middle of a slot (applying its "
-                    "commands); retry, or use a longer timeout."
-                )
-            await trio.lowlevel.checkpoint()
-            self._client._check_usable()  # The replica may have been closed meanwhile.
-        answer, is_failed = answered
-        if is_failed:
-            raise query_failed(answer)
-        return Answer(answer, self._node.applied_through)
-
-    def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
-        """Return an endless async iterator over the committed log entries. See ``Client.follow``."""
-        return self._client.follow(from_slot, genesis=genesis)
-
-    def status(self) -> NodeStatus:
-        """Return this replica's status, without a network request."""
-        self._client._check_usable()
-        return self._node.status()
-
-    async def transfer_leadership(self, target: str = "", *, timeout: float = 5.0) -> None:  # noqa: ASYNC109
-        """Ask the leader to transfer leadership. See ``Client.transfer_leadership``."""
-        await self._client.transfer_leadership(target, timeout=timeout)
-
-
-async def _run_logged(config: ReplicaConfig, machine: StateMachine, *, task_status: trio.TaskStatus[Node]) -> None:
-    """Run the replica, and log its failure immediately.
-
-    The exception itself can reach the program late, if the ``async with`` block is waiting for a thread.
-    """
-    try:
-        await run_replica(config, machine, task_status=task_status)
-    except Exception as error:
-        facts = {"reason": str(error)} if isinstance(error, ReplogError) else {"exc_info": error}
-        SteadyLog(log).error("failed", kind=type(error).__name__, directory=str(config.data_dir), **facts)
-        raise
-
-
-@asynccontextmanager
-async def open_replica(
-    config: ReplicaConfig, machine: StateMachine, *, options: ClientOptions | None = None
-) -> AsyncIterator[EmbeddedReplica]:
-    """Run a replica in the caller's trio program for the duration of an ``async with`` block.
-
-    If the replica fails, the block is cancelled and the replica's exception is raised.
-
-    A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
-    or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
-    embedding program.
-
-    Args:
-        config: The replica's settings. Its ``data_dir`` must be formatted by ``format_directory`` or ``replog init``.
-        machine: An instance of the state machine. All members must use the same class.
-        options: Settings of the client that the ``EmbeddedReplica`` submits commands with.
-
-    Yields:
-        The running replica.
-
-    Raises:
-        ReplogError: See ``run_replica``.
-    """
-    check_arguments(config, machine)
-    failure: Exception | None = None
-    try:
-        async with trio.open_nursery() as nursery:
-            node: Node = await nursery.start(_run_logged, config, machine)
-            others = {**config.members, **node.driver.peer_handler.address_book.addresses}
-            others.pop(node.node, None)
-            async with connect(
-                list(filter(None, [node.address, *others.values()])),
-                name=f"embedded in {node_name(node.node)}",
-                options=options,
-                tls=config.tls,
-            ) as client:
-                try:
-                    yield EmbeddedReplica(node, client)
-                except Exception as error:
-                    failure = error  # raised below, so that it is not wrapped in a group
-            nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        raise unwrapped(group) from failure
-    if failure is not None:
-        raise failure

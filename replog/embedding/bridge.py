@@ -1,0 +1,92 @@
+"""The boundary between a program's event loop and its embedded node, which may run in another thread.
+
+Each side passes work to the other by scheduling a call on the other's loop. The only exception is a stale read, which
+runs in the program's thread under the node's lock (``Node.query_between_turns``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import sniffio
+import trio
+
+from replog.errors import Unavailable
+from replog.node.server import Node
+
+_T = TypeVar("_T")
+
+CallSoon = Callable[..., object]
+"""``call_soon(function, *arguments)`` schedules a call on an event loop, from any thread. It raises ``RuntimeError`` if
+that loop has ended.
+"""
+
+
+def current_call_soon() -> CallSoon:
+    """Return the function that schedules a call on the running event loop."""
+    if sniffio.current_async_library() == "trio":
+        return trio.lowlevel.current_trio_token().run_sync_soon
+    return asyncio.get_running_loop().call_soon_threadsafe
+
+
+class Bridge:
+    """Connects a running node with the program that embeds it. Create it on the node's event loop.
+
+    Args:
+        node: The running node.
+        call_in_program: Schedules a call on the program's event loop.
+        on_failed: Called on the node's loop as soon as the node fails, before it has closed its files.
+    """
+
+    def __init__(self, node: Node, call_in_program: CallSoon, on_failed: Callable[[BaseException], None]) -> None:
+        self.node = node
+        self._token = trio.lowlevel.current_trio_token()
+        self._call_in_program = call_in_program
+        self._on_failed = on_failed
+        others = {**node.config.members, **node.driver.peer_handler.address_book.addresses}
+        others.pop(node.node, None)
+        self.endpoints = list(filter(None, [node.address, *others.values()]))
+        """The addresses of all members when the node started."""
+        self.fence: int = node.replica.fence
+        """The fencing token of the node's current term as the leader, or 0. Any thread may read it."""
+        self.on_fence_changed: Callable[[], None] = lambda: None
+        """Called on the program's loop."""
+        node.on_changed = self._on_node_changed
+
+    def _on_node_changed(self) -> None:
+        failure = self.node.failure
+        fence = self.node.replica.fence if failure is None else 0
+        if fence != self.fence:
+            self.fence = fence
+            self.to_program(self.on_fence_changed)
+        if failure is not None:
+            self._on_failed(failure)
+
+    def to_program(self, function: Callable[..., None], *arguments: Any) -> None:
+        """Schedule a call on the program's event loop, unless that has ended."""
+        with suppress(RuntimeError):
+            self._call_in_program(function, *arguments)
+
+    def to_node(self, function: Callable[..., None], *arguments: Any) -> bool:
+        """Schedule a call on the node's event loop. Return False if that has ended."""
+        try:
+            self._token.run_sync_soon(function, *arguments)
+        except trio.RunFinishedError:
+            return False
+        return True
+
+    def wait_for_node(self, function: Callable[[], _T]) -> _T:
+        """Call ``function`` on the node's event loop, and block until it returns.
+
+        Raises:
+            Unavailable: The node's event loop has ended.
+        """
+        if trio.lowlevel.in_trio_run():
+            return function()
+        try:
+            return trio.from_thread.run_sync(function, trio_token=self._token)
+        except trio.RunFinishedError:
+            raise Unavailable("this replica has stopped.") from self.node.failure

@@ -1,0 +1,242 @@
+"""``open_replica``, the context manager that starts a replica, connects a client to it, and stops both."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from types import TracebackType
+
+import anyio
+import attrs
+import sniffio
+import trio
+
+from replog.client import Client, ClientOptions
+from replog.client.factory import ClientContext, client_class
+from replog.config import ReplicaConfig, load_config
+from replog.errors import ReplogError
+from replog.node.event_log import SteadyLog
+from replog.node.server import Node, unwrapped
+from replog.paxos.ballot import node_name
+from replog.process.logger import Logger
+from replog.state_machine import StateMachine
+
+from .bridge import Bridge, CallSoon, current_call_soon
+from .cancellation import TaskScope
+from .process_exit import exit_now, exit_soon
+from .replica import EmbeddedReplica
+from .runner import check_arguments, run_replica
+
+log = Logger(__name__)
+
+
+def open_replica(
+    config: ReplicaConfig | str | Path,
+    machine: StateMachine,
+    *,
+    options: ClientOptions | None = None,
+    exit_on_failure: bool = False,
+) -> AbstractAsyncContextManager[EmbeddedReplica]:
+    """Return an async context manager that runs a replica inside this program. Works with trio and asyncio.
+
+    The block starts once the replica is listening. Leaving it transfers leadership and flushes the state. If the
+    replica fails, the block is cancelled and the replica's exception is raised. Under asyncio the replica runs in a
+    thread of its own.
+
+    A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
+    or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
+    embedding program.
+
+    Args:
+        config: The replica's settings, or the path of a TOML file with them. The data directory must already be
+            formatted, by ``replog init`` or ``format_directory``.
+        machine: An instance of the state machine. All members must use the same class.
+        options: Settings of the client that the ``EmbeddedReplica`` submits commands with.
+        exit_on_failure: If the running replica fails, end the process with the error's non-zero exit code, instead of
+            raising. The block is cancelled first and gets five seconds to clean up. Set this under a web server, which
+            would otherwise keep running without its replica.
+
+    Raises:
+        ReplogError: See ``run_replica``.
+        TypeError: An argument has the wrong type.
+    """
+    if isinstance(config, str | Path):
+        config = load_config(config)
+    check_arguments(config, machine)
+    if not isinstance(options, ClientOptions | None):
+        raise TypeError(f"options must be a replog.ClientOptions, not {type(options).__name__}")
+    return _ReplicaContext(_Launch(config, machine, options, exit_on_failure))
+
+
+@attrs.define
+class _Launch:
+    """The parts of running an embedded replica that are the same under trio and asyncio."""
+
+    config: ReplicaConfig
+    machine: StateMachine
+    options: ClientOptions | None
+    exit_on_failure: bool
+    failure: BaseException | None = None
+    """The error that stopped the replica after it had started."""
+
+    async def start_node(self, nursery: trio.Nursery, call_in_program: CallSoon) -> Bridge:
+        """Start the replica in ``nursery``, and wait until it is listening."""
+        node: Node = await nursery.start(self._run_node)
+        return Bridge(node, call_in_program, self.on_failed)
+
+    async def _run_node(self, *, task_status: trio.TaskStatus[Node]) -> None:
+        """Run the replica and log its failure. The exception itself can reach a busy program late."""
+        try:
+            await run_replica(self.config, self.machine, task_status=task_status)
+        except Exception as error:
+            facts = {"reason": str(error)} if isinstance(error, ReplogError) else {"exc_info": error}
+            SteadyLog(log).error("failed", kind=type(error).__name__, directory=str(self.config.data_dir), **facts)
+            raise
+
+    def on_failed(self, error: BaseException) -> None:
+        if self.failure is None:
+            self.failure = error
+            if self.exit_on_failure:
+                exit_soon(error)
+
+    async def connect(self, stack: AsyncExitStack, bridge: Bridge) -> EmbeddedReplica:
+        """Start the replica's client on the program's event loop. Closing ``stack`` closes it."""
+        kind, name = _embedded(client_class(self.options)), f"embedded in {node_name(bridge.node.node)}"
+        replica = kind(bridge.endpoints, name=name, options=self.options, tls=self.config.tls)
+        await stack.enter_async_context(ClientContext(lambda: replica))
+        replica._attach(bridge)
+        return replica
+
+
+def _embedded(kind: type[Client]) -> type[EmbeddedReplica]:
+    """Return the variant of ``EmbeddedReplica`` that builds on the client class ``kind``, such as the traced one."""
+    return EmbeddedReplica if kind is Client else type("EmbeddedReplica", (EmbeddedReplica, kind), {})
+
+
+class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
+    """The context manager that ``open_replica`` returns. It is a class for the same reason as ``ClientContext``."""
+
+    def __init__(self, launch: _Launch) -> None:
+        self._launch = launch
+        self._stack = AsyncExitStack()
+
+    async def __aenter__(self) -> EmbeddedReplica:
+        self._process = os.getpid()
+        launch = self._launch
+        async with AsyncExitStack() as stack:
+            host = _node_in_task(launch) if sniffio.current_async_library() == "trio" else _NodeInThread(launch)
+            replica = await launch.connect(stack, await stack.enter_async_context(host))
+            self._stack = stack.pop_all()
+        return replica
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        try:
+            return bool(await self._stack.__aexit__(kind, error, traceback))
+        finally:
+            launch = self._launch
+            if launch.exit_on_failure and launch.failure is not None and os.getpid() == self._process:
+                exit_now(launch.failure)
+
+
+@asynccontextmanager
+async def _node_in_task(launch: _Launch) -> AsyncIterator[Bridge]:
+    """Run the node in the program's own trio event loop."""
+    block_error: Exception | None = None
+    try:
+        async with trio.open_nursery() as nursery:
+            bridge = await launch.start_node(nursery, current_call_soon())
+            try:
+                yield bridge
+            except Exception as error:
+                block_error = error  # raised below, so that it is not wrapped in a group
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        raise unwrapped(group) from block_error
+    if block_error is not None:
+        raise block_error
+
+
+class _NodeInThread(AbstractAsyncContextManager[Bridge]):
+    """Runs the node on trio in a thread of its own, for an asyncio program. A failure cancels the block."""
+
+    def __init__(self, launch: _Launch) -> None:
+        self._launch = launch
+        self._process = os.getpid()
+        self._call_in_program = current_call_soon()
+        self._is_started, self._is_ended = asyncio.Event(), asyncio.Event()
+        self._bridge: Bridge | None = None
+        self._error: BaseException | None = None
+        self._block: TaskScope | None = None
+        self._is_stopping = False
+        self._cancel_node: Callable[[], object] = lambda: None
+
+    # --- on the program's event loop ---
+
+    async def __aenter__(self) -> Bridge:
+        threading.Thread(target=self._thread_main, name="replog replica", daemon=True).start()
+        try:
+            await self._is_started.wait()
+        except BaseException:
+            await self._stop()
+            raise
+        if self._is_ended.is_set():
+            assert self._error is not None
+            raise self._error
+        assert self._bridge is not None
+        self._block = TaskScope()
+        return self._bridge
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if os.getpid() != self._process:
+            return  # A forked child has no node thread.
+        assert self._block is not None
+        is_cancelled_by_failure = self._block.__exit__(kind, error, traceback)
+        await self._stop()
+        if self._error is not None:
+            raise self._error from (self._error.__cause__ if error is None or is_cancelled_by_failure else error)
+
+    async def _stop(self) -> None:
+        """Stop the node gracefully, and wait until it has released its directory and its port."""
+        self._is_stopping = True
+        with suppress(trio.RunFinishedError):
+            self._cancel_node()
+        with anyio.CancelScope(shield=True):
+            await self._is_ended.wait()
+
+    def _on_ended(self) -> None:
+        self._is_ended.set()
+        self._is_started.set()
+        if self._block is not None:
+            self._block.cancel()
+
+    # --- in the node's thread ---
+
+    def _thread_main(self) -> None:
+        try:
+            trio.run(self._run)
+        except BaseException as error:
+            self._error = unwrapped(error)
+            if self._block is not None:
+                self._launch.on_failed(self._error)
+        finally:
+            self._tell_program(self._on_ended)
+
+    async def _run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            token = trio.lowlevel.current_trio_token()
+            self._cancel_node = lambda: token.run_sync_soon(nursery.cancel_scope.cancel)
+            if not self._is_stopping:  # ``_stop`` sets this flag first, so it never misses both.
+                self._bridge = await self._launch.start_node(nursery, self._call_in_program)
+                self._tell_program(self._is_started.set)
+
+    def _tell_program(self, function: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # The program's event loop is closed.
+            self._call_in_program(function)

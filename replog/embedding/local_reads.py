@@ -1,0 +1,166 @@
+"""Answer an embedding program's reads on its own replica.
+
+A stale read runs at once in the program's thread if the node is idle. Every other read goes to the node's driver as a
+``Query`` message on an in-process connection, so it follows the same rules as a read from the network. If the node
+refuses it, for example because it knows no leader, the caller sends it to the cluster instead.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+
+import anyio
+
+from replog.client.core.reads import Answer, Read, query_failed
+from replog.client.waiters import Loop
+from replog.errors import StorageError, Unavailable
+from replog.node.clients.reads import WAIT_S_MAX
+from replog.node.interface.events import ClientMessages
+from replog.node.state_jobs.witnesses import REASON
+from replog.wire.client_messages import NO_STATE, ClientMessage, Query, QueryAnswers, QueryRefused
+from replog.wire.codec import HEADER_BYTES, Kind, decode_payload
+
+from .bridge import Bridge
+
+BATCH_READS_MAX = 1024
+"""The most reads in one ``Query`` message."""
+LOCAL_WAIT_S_MAX = 2 * WAIT_S_MAX
+"""A read goes to the cluster if the node has neither answered nor refused it within this time."""
+
+
+class LocalReads:
+    """The program's side of in-process reads. All methods run on the program's event loop."""
+
+    def __init__(self, bridge: Bridge, loop: Loop) -> None:
+        self._bridge = bridge
+        self._loop = loop
+        self._link: _InProcessLink | None = None
+        self._queued: list[Read] = []
+        self._sent: dict[int, Read] = {}
+        self._ids = itertools.count(1)
+        self._is_closed = False
+
+    async def read(self, read: Read) -> bool:
+        """Give ``read`` its answer or its error. Return False instead if another node must answer it."""
+        if self._link is None:
+            self._open_link()  # A follower without a client delays applying, which would make stale reads staler.
+        if read.is_stale:
+            await anyio.lowlevel.checkpoint()
+            if self._answer_at_once(read):
+                return True
+        if self._is_closed:
+            return False
+        if not self._queued:
+            self._bridge.to_program(self._send_queued)  # Reads that start in the meantime join the same message.
+        # The node's late reply must not touch ``read``, which may be on its way to another node by then.
+        attempt = Read(read.request, read.deadline_s, is_stale=read.is_stale, min_slot=read.min_slot)
+        self._queued.append(attempt)
+        with anyio.CancelScope(deadline=min(read.deadline_s, self._loop.now_s() + LOCAL_WAIT_S_MAX)):
+            await self._loop.park(attempt)
+        read.answer, read.error = attempt.answer, attempt.error
+        if read.answer is None and read.error is None and self._loop.now_s() >= read.deadline_s:
+            needs = f" The read needs slot {read.min_slot} (min_slot)." if read.min_slot else ""
+            read.error = Unavailable(f"no answer in time: this replica is behind, busy or waiting for a leader.{needs}")
+        return read.answer is not None or read.error is not None
+
+    def _answer_at_once(self, read: Read) -> bool:
+        node = self._bridge.node
+        try:
+            answered = node.query_between_turns(read.request, read.min_slot)
+        except StorageError as error:
+            self._bridge.to_node(node.fail, error)
+            raise Unavailable("this replica has failed; see the error that stopped it") from error
+        if answered is not None:
+            _complete(read, *answered)
+        return answered is not None
+
+    def _open_link(self) -> _InProcessLink:
+        self._link = _InProcessLink(self._bridge, self)
+        self._bridge.to_node(self._bridge.node.link_handler.open_in_process, self._link)
+        return self._link
+
+    def _send_queued(self) -> None:
+        queued, self._queued = self._queued, []
+        if not queued:
+            return
+        messages: list[ClientMessage] = []
+        for (is_stale, min_slot), group in itertools.groupby(queued, lambda read: (read.is_stale, read.min_slot)):
+            while batch := [(next(self._ids), read) for read in itertools.islice(group, BATCH_READS_MAX)]:
+                self._sent.update(batch)
+                requests = [read.request for _, read in batch]
+                messages.append(Query(batch[0][0], is_stale, requests, min_slot, is_local=True))
+        link = self._link or self._open_link()
+        if not self._bridge.to_node(link.receive, messages):
+            self.give_up()
+
+    def on_frame(self, frame: bytes) -> None:
+        """Wake the callers whose reads the node has answered or refused."""
+        for message in decode_payload(Kind.NODE, memoryview(frame)[HEADER_BYTES:], list):
+            if isinstance(message, QueryAnswers):
+                for position, reply in enumerate(message.answers):
+                    if (read := self._sent.pop(message.first_id + position, None)) is not None:
+                        _complete(read, reply, position in message.failed, message.applied_through)
+                        self._loop.wake(read)
+            elif isinstance(message, QueryRefused):
+                for number in range(message.first_id, message.first_id + message.count):
+                    if (read := self._sent.pop(number, None)) is not None:
+                        if message.code == NO_STATE and read.is_stale:
+                            read.error = Unavailable(f"{REASON}; use a linearizable read, which another node answers.")
+                        self._loop.wake(read)
+
+    def close(self) -> None:
+        """Wake all callers without an answer, because the replica is closing."""
+        self._is_closed = True
+        queued, self._queued = self._queued, []
+        for read in queued:
+            self._loop.wake(read)
+        self.give_up()
+
+    def give_up(self) -> None:
+        """Wake the callers of all sent reads without an answer, because the connection or the node has ended."""
+        sent, self._sent, self._link = self._sent, {}, None
+        for read in sent.values():
+            self._loop.wake(read)
+
+
+def _complete(read: Read, reply: bytes, is_failed: bool, applied_through: int) -> None:
+    read.answer = Answer(reply, applied_through)
+    read.error = query_failed(reply) if is_failed else None
+
+
+class _InProcessLink:
+    """The node's end of the in-process connection. Implements ``ClientLink``, and runs on the node's event loop."""
+
+    unsent_bytes = 0
+    write_buffer_bytes_max = sys.maxsize
+    peer_address = "the embedding program"
+
+    def __init__(self, bridge: Bridge, reads: LocalReads) -> None:
+        self._bridge = bridge
+        self._reads = reads
+        self._looks = itertools.count()
+        self.number = 0
+        self.is_closed = False
+
+    @property
+    def bytes_received(self) -> int:
+        """A number that always rises, so that the node never closes this connection as idle."""
+        return next(self._looks)
+
+    def receive(self, messages: list[ClientMessage]) -> None:
+        node = self._bridge.node
+        if self.is_closed or node.is_stopped:
+            self._bridge.to_program(self._reads.give_up)
+        else:
+            node.put_and_run_turn(ClientMessages(self.number, messages))
+
+    def write(self, frame: bytes) -> bool:
+        self._bridge.to_program(self._reads.on_frame, frame)
+        return True
+
+    def close(self) -> None:
+        if not self.is_closed:
+            self.is_closed = True
+            self._bridge.node.link_handler.on_client_closed(self)
+            self._bridge.to_program(self._reads.give_up)

@@ -1,0 +1,44 @@
+"""End the process when its embedded replica fails (``open_replica(exit_on_failure=True)``).
+
+A web server outlives the task that holds the replica. Even when asked to stop, it waits for its open responses and then
+exits with code 0. So the process is ended directly, and its supervisor restarts it.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from contextlib import suppress
+from typing import Final, NoReturn
+
+from replog.errors import ReplogError
+
+EXIT_GRACE_S: Final = 5.0
+"""How long the cancelled block and the failed replica may take to clean up before the process ends."""
+
+
+def exit_soon(error: BaseException) -> None:
+    """End the process after ``EXIT_GRACE_S``, even if its event loop or its disk hangs."""
+    timer = threading.Timer(EXIT_GRACE_S, _exit, [error])
+    timer.daemon = True
+    try:
+        timer.start()
+    except RuntimeError:  # no thread can be started
+        _exit(error)
+
+
+def exit_now(error: BaseException) -> NoReturn:
+    """Flush the standard streams and end the process."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):
+            stream.flush()
+    _exit(error)
+
+
+def _exit(error: BaseException) -> NoReturn:
+    code = error.exit_code if isinstance(error, ReplogError) else 1
+    line = f"replog: exiting with code {code}, because the embedded replica failed: {type(error).__name__}: {error}\n"
+    with suppress(OSError):
+        os.write(2, line.encode(errors="replace"))
+    os._exit(code)

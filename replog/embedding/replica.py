@@ -1,0 +1,72 @@
+"""``EmbeddedReplica``: a client of the cluster that also has a replica in its own process."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from replog.client import Client
+from replog.client.core.reads import Read
+from replog.wire.status import NodeStatus
+
+from .bridge import Bridge
+from .leadership import Term, TermIterator, Terms
+from .local_reads import LocalReads
+
+
+class EmbeddedReplica(Client):
+    """A running replica together with a client of its cluster. Create it with ``open_replica``.
+
+    It has every method of ``replog.Client``. Commands go to the leader. Reads run on this replica: a stale read at
+    once, and a linearizable read after the leader has confirmed a read index. A read that this replica cannot answer
+    soon goes to the leader. A witness has no state, so a stale read on it raises ``Unavailable``.
+
+    Use it only inside the ``async with`` block and from the same event loop. Other uses raise the same errors as
+    ``replog.Client``. From other threads, use ``replog.blocking``.
+    """
+
+    def _attach(self, bridge: Bridge) -> None:
+        """Connect this client, which has just started, to its replica."""
+        self._bridge = bridge
+        self._node = bridge.node
+        self._local_reads = LocalReads(bridge, self._loop)
+        self._terms = Terms(bridge, self._loop.check)
+
+    def leadership(self) -> AsyncIterator[Term]:
+        """Return an async iterator that yields a ``Term`` each time this replica becomes the leader.
+
+        If the replica already leads, its current term comes first. A term begins only after the replica has applied
+        everything that earlier leaders committed. A membership change starts a new term. The iteration ends when the
+        replica is closed.
+
+        Example:
+            ```python
+            async for term in replica.leadership():
+                async with term:
+                    await send_reports(fence=term.fence)
+            ```
+        """
+        self._check_usable()
+        return TermIterator(self._terms)
+
+    def status(self) -> NodeStatus:  # type: ignore[override]  # it needs no request, so it is not a coroutine
+        """Return this replica's status, without a network request."""
+        self._check_usable()
+        return self._bridge.wait_for_node(self._node.status)
+
+    async def _run_read(self, read: Read) -> None:
+        if not (self._may_read_locally(read) and await self._local_reads.read(read)):
+            self._check_usable()  # The replica may have been closed meanwhile.
+            await super()._run_read(read)
+
+    def _may_read_locally(self, read: Read) -> bool:
+        """Return False for a linearizable read that must wait for the outcome of a command whose caller gave up."""
+        if read.is_stale:
+            return True
+        session = self._io_loop.session
+        return self._options.follower_reads is not False and session.abandoned_through < session.answered_below
+
+    async def _leave(self) -> None:
+        if not isinstance(self._refusal, RuntimeError):  # In a forked child, the waiting tasks belong to the parent.
+            self._terms.close()
+            self._local_reads.close()
+        await super()._leave()

@@ -1,0 +1,354 @@
+"""Embedded replicas under asyncio, trio and in blocking programs: reads, leadership, failure and shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+
+import replog
+from replog import blocking
+from replog.errors import StorageError
+from replog.state_machine import Command, State, StateView
+
+from .machines import Ledger
+from .stage import DEADLINE_S
+from .test_embedding import formatted
+
+Run = Callable[[Callable[[], Awaitable[None]]], None]
+
+
+class NamedLedger(Ledger):
+    """A ledger whose query ``who`` returns the name of the node that answers, and ``thread`` that of its thread."""
+
+    def __init__(self, name: str = "") -> None:
+        self._name = name
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        if request == b"thread":
+            return threading.current_thread().name.encode()
+        return self._name.encode() if request == b"who" else super().query(view, request)
+
+
+@pytest.fixture(params=["asyncio", "trio"])
+def run(request: pytest.FixtureRequest) -> Run:
+    """Return a function that runs a program on one of the two event loops, with a deadline."""
+
+    async def limited(program: Callable[[], Awaitable[None]]) -> None:
+        with anyio.fail_after(4 * DEADLINE_S):
+            await program()
+
+    return lambda program: anyio.run(limited, program, backend=request.param)
+
+
+@pytest.fixture
+def single(tmp_path: Path, unused_ports: list[int]) -> replog.ReplicaConfig:
+    return formatted(tmp_path, 1, unused_ports[:1])
+
+
+@asynccontextmanager
+async def three(path: Path, ports: list[int], **options: Any) -> AsyncIterator[dict[str, replog.EmbeddedReplica]]:
+    client_options = replog.ClientOptions(timeout_s=DEADLINE_S, **options)
+    async with AsyncExitStack() as stack:
+        yield {
+            f"n{number}": await stack.enter_async_context(
+                replog.open_replica(formatted(path, number, ports), NamedLedger(f"n{number}"), options=client_options)
+            )
+            for number in (1, 2, 3)
+        }
+
+
+def fail(replica: replog.EmbeddedReplica) -> None:
+    replica._bridge.to_node(replica._node.fail, StorageError("on purpose"))
+
+
+# --- reads ---
+
+
+def test_every_replica_answers_reads_itself_and_sees_all_acknowledged_writes(
+    run: Run, tmp_path: Path, unused_ports: list[int]
+) -> None:
+    async def program() -> None:
+        async with three(tmp_path, unused_ports) as replicas:
+            for count, writer in enumerate([*replicas.values()] * 3, 1):
+                receipt = await writer.submit(b"a")
+                for reader in replicas.values():
+                    if count % 2:
+                        assert await reader.query(b"a") == b"%d" % count
+                    answer = await reader.read(b"a", consistency="stale", min_slot=receipt.slot)
+                    assert (answer.reply, answer.applied_through >= receipt.slot) == (b"%d" % count, True)
+            for name, replica in replicas.items():
+                assert await replica.query(b"who", consistency="stale") == name.encode()
+                while await replica.query(b"who") != name.encode():  # During an election the leader answers.
+                    pass
+
+    run(program)
+
+
+def test_a_network_client_reads_from_a_follower_only_if_it_asks_to(tmp_path: Path, unused_ports: list[int]) -> None:
+    async def program() -> None:
+        async with asyncio.timeout(4 * DEADLINE_S), three(tmp_path, unused_ports, follower_reads=False) as replicas:
+            await replicas["n1"].submit(b"a")
+            options = replog.ClientOptions(follower_reads=True)
+            for name, port in zip(replicas, unused_ports, strict=True):
+                answered_by = b""
+                while answered_by != name.encode():  # An election redirects the client.
+                    async with replog.connect([f"127.0.0.1:{port}"], options=options) as client:
+                        answered_by = await client.query(b"who", timeout=DEADLINE_S)
+            while len({await replica.query(b"who") for replica in replicas.values()}) > 1:
+                pass
+
+    asyncio.run(program())
+
+
+def test_a_read_that_cannot_be_answered_says_why(run: Run, single: replog.ReplicaConfig) -> None:
+    async def program() -> None:
+        async with replog.open_replica(single, Ledger()) as replica:
+            for consistency in ("stale", "linearizable"):
+                with pytest.raises(replog.CommandFailed, match="ValueError"):
+                    await replica.query(b"!no", consistency=consistency, timeout=DEADLINE_S)
+                with pytest.raises(replog.Unavailable, match="slot 1000000"):
+                    await replica.query(b"a", consistency=consistency, min_slot=10**6, timeout=0.05)
+            for wrong, error in ((-1, ValueError), (2**63, ValueError), ("7", TypeError), (False, TypeError)):
+                with pytest.raises(error, match="min_slot"):
+                    await replica.query(b"a", min_slot=wrong)  # type: ignore[arg-type]
+
+    run(program)
+
+
+def test_a_stale_read_under_asyncio_runs_in_the_calling_thread(single: replog.ReplicaConfig) -> None:
+    async def program() -> None:
+        async with asyncio.timeout(DEADLINE_S), replog.open_replica(single, NamedLedger()) as replica:
+            while await replica.query(b"thread", consistency="stale") != b"MainThread":  # The node may be busy.
+                pass
+
+    asyncio.run(program())
+
+
+def test_a_stale_read_never_sees_a_part_of_a_slot(single: replog.ReplicaConfig) -> None:
+    class Slow(Ledger):
+        def apply(self, state: State, command: Command) -> bytes:
+            time.sleep(0.002)  # The slot takes several turns, and other threads run in the middle of each.
+            return super().apply(state, command)
+
+    async def program() -> None:
+        async with replog.open_replica(single, Slow()) as replica:
+            writing = asyncio.ensure_future(replica.submit_many([b"a"] * 60, timeout=DEADLINE_S))
+            seen = set()
+            while not writing.done():
+                seen.add(await replica.read(b"a", consistency="stale", timeout=DEADLINE_S))
+            slots = [receipt.slot for receipt in await writing]
+            assert all(int(reply) == sum(slot <= applied for slot in slots) for reply, applied in seen)
+
+    asyncio.run(program())
+
+
+def test_a_linearizable_read_waits_for_a_command_whose_caller_gave_up(single: replog.ReplicaConfig) -> None:
+    """Otherwise the program could read that the command did not run, just before it does."""
+
+    async def program() -> None:
+        async with replog.open_replica(single, Ledger()) as replica:
+            await replica.submit(b"a", timeout=DEADLINE_S)
+            for _ in range(10):
+                call = asyncio.ensure_future(replica.submit(b"a"))
+                await asyncio.sleep(0)
+                call.cancel()
+                await asyncio.wait([call])
+                count = int(await replica.query(b"a", timeout=DEADLINE_S))
+                assert int((await replica.submit(b"a", timeout=DEADLINE_S)).reply) == count + 1
+
+    asyncio.run(program())
+
+
+# --- leadership ---
+
+
+def test_each_term_is_cancelled_when_leadership_moves_and_the_next_has_a_larger_fence(
+    run: Run, tmp_path: Path, unused_ports: list[int]
+) -> None:
+    begun: list[tuple[str, replog.Term]] = []
+    ended: list[replog.Term] = []
+
+    async def lead(name: str, replica: replog.EmbeddedReplica) -> None:
+        async for term in replica.leadership():
+            async with term:
+                begun.append((name, term))
+                await anyio.sleep_forever()
+            assert not term.is_active
+            ended.append(term)
+
+    async def program() -> None:
+        async with anyio.create_task_group() as tasks, three(tmp_path, unused_ports) as replicas:
+            for name, replica in replicas.items():
+                tasks.start_soon(lead, name, replica)
+            while len(ended) < 2 or len(begun) < 3:
+                if begun and begun[-1][1].is_active:
+                    name, term = begun[-1]
+                    await replicas[name].transfer_leadership(timeout=DEADLINE_S)
+                    await term.wait()
+                await anyio.sleep(0.01)
+        assert len(ended) == len(begun)  # Closing the replicas ended the last term and the iterations.
+        fences = [term.fence for _, term in begun]
+        assert len(set(fences)) == len(fences)
+        assert fences[-1] > fences[0] > 0
+
+    run(program)
+
+
+def test_a_term_passes_on_errors_and_outer_cancellations(run: Run, single: replog.ReplicaConfig) -> None:
+    async def program() -> None:
+        async with replog.open_replica(single, Ledger()) as replica:
+            terms = replica.leadership()
+            term = await anext(terms)
+            with pytest.raises(KeyError):
+                async with term:
+                    raise KeyError
+            with anyio.move_on_after(0.01) as outer:
+                async with term:
+                    with pytest.raises(RuntimeError, match="already in use"):
+                        await term.__aenter__()
+                    await anyio.sleep_forever()
+            assert outer.cancelled_caught
+            with anyio.move_on_after(0.01) as waiting:
+                await anext(terms)
+            assert waiting.cancelled_caught  # A term is yielded only once.
+        async with term:
+            await anyio.sleep_forever()
+        async with term:
+            pass
+        await anyio.sleep(0.01)  # No cancellation is left over for the code after the block.
+        async with replog.open_replica(single, Ledger()) as replica:
+            assert (await anext(replica.leadership())).fence > term.fence
+
+    run(program)
+
+
+# --- starting, failing and stopping under asyncio ---
+
+
+def test_a_failure_cancels_the_block_once_and_is_raised(single: replog.ReplicaConfig) -> None:
+    cleaned_up = []
+
+    async def embed() -> None:
+        async with replog.open_replica(single, Ledger()) as replica:
+            fail(replica)
+            try:
+                await asyncio.sleep(DEADLINE_S)
+            except asyncio.CancelledError:
+                await asyncio.sleep(0)
+                cleaned_up.append(True)
+                raise
+
+    async def program() -> None:
+        with pytest.raises(StorageError, match="on purpose"):
+            await embed()
+        assert asyncio.current_task().cancelling() == 0  # type: ignore[union-attr]
+
+    asyncio.run(program())
+    assert cleaned_up
+
+
+def test_the_directory_is_free_after_an_error_or_a_cancellation_at_any_step(single: replog.ReplicaConfig) -> None:
+    async def embed(error: Exception | None = None) -> None:
+        async with replog.open_replica(single, Ledger()) as replica:
+            await replica.submit(b"a", timeout=DEADLINE_S)
+            if error is not None:
+                raise error
+            await asyncio.sleep(DEADLINE_S)
+
+    async def program() -> None:
+        for delay_s in (0, 0.001, 0.01, 0.1):
+            task = asyncio.create_task(embed())
+            await asyncio.sleep(delay_s)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+        for _ in range(2):
+            with pytest.raises(KeyError):
+                await embed(KeyError())
+
+    asyncio.run(program())
+
+
+def test_a_start_that_fails_raises_the_reason(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "n1.toml").write_text('data_dir = "data"\nmembers = {n1 = "127.0.0.1:1"}\n')
+
+    async def program() -> None:
+        with pytest.raises(replog.Refused, match="not formatted"):
+            async with replog.open_replica(tmp_path / "n1.toml", Ledger(), exit_on_failure=True):
+                pass
+
+    run(program)
+    assert not (tmp_path / "data").exists()
+
+
+def test_one_asyncio_task_may_open_a_replica_and_another_close_it(single: replog.ReplicaConfig) -> None:
+    """Startup and shutdown hooks of frameworks do that."""
+
+    async def program() -> None:
+        stack = AsyncExitStack()
+        replica = await asyncio.create_task(stack.enter_async_context(replog.open_replica(single, Ledger())))
+        assert (await replica.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
+        assert replica.status().role == "leader"
+        waiting = asyncio.create_task(replica.query(b"a", consistency="stale", min_slot=10**6, timeout=DEADLINE_S))
+        await asyncio.create_task(stack.aclose())
+        with pytest.raises(replog.Unavailable, match="clos"):
+            await waiting
+
+    asyncio.run(program())
+
+
+# --- blocking programs ---
+
+
+def test_a_blocking_replica_serves_many_threads_and_reports_its_terms(single: replog.ReplicaConfig) -> None:
+    with ThreadPoolExecutor(4) as threads:
+        with blocking.open_replica(single, Ledger(), options=replog.ClientOptions(timeout_s=DEADLINE_S)) as replica:
+            receipts = list(threads.map(replica.submit, [b"a"] * 20))
+            assert replica.query(b"a") == b"20"
+            assert replica.query(b"a", consistency="stale", min_slot=max(each.slot for each in receipts)) == b"20"
+            assert replica.status().role == "leader"
+            terms = replica.leadership()
+            term = next(terms)
+            assert (term.is_active, term.wait(0.01), term.fence > 0) == (True, False, True)
+            ended, later = threads.submit(term.wait), threads.submit(list, terms)
+        assert (ended.result(), later.result()) == (True, [])
+    with pytest.raises(replog.Unavailable):
+        replica.query(b"a", consistency="stale")
+
+
+def test_a_failure_interrupts_a_blocking_block_in_the_main_thread(single: replog.ReplicaConfig) -> None:
+    def embed() -> None:
+        with blocking.open_replica(single, Ledger()) as replica:
+            fail(replica._replica)
+            time.sleep(DEADLINE_S)
+            pytest.fail("the block was not interrupted")
+
+    with pytest.raises(StorageError, match="on purpose") as caught:
+        embed()
+    assert caught.value.__context__ is None or caught.value.__suppress_context__
+
+
+def test_a_failure_reaches_another_thread_through_its_calls(single: replog.ReplicaConfig) -> None:
+    noticed = []
+
+    def embed() -> None:
+        with blocking.open_replica(single, Ledger()) as replica:
+            term = next(replica.leadership())
+            fail(replica._replica)
+            assert term.wait(DEADLINE_S)
+            with pytest.raises(replog.Unavailable):
+                replica.submit(b"a", timeout=DEADLINE_S)
+            noticed.append(True)
+
+    with ThreadPoolExecutor(1) as threads, pytest.raises(StorageError, match="on purpose"):
+        threads.submit(embed).result()
+    assert noticed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, cast
 
 from replog.node.clients.position import NodePosition
@@ -50,7 +51,8 @@ class Hall:
 
 
 class Position:
-    applied_through = 1
+    applied_through = verified_through = 1
+    applier = SimpleNamespace(refutation=None)
 
 
 def new_reads(hall: Any, quota: MemoryQuota) -> ClientReads:

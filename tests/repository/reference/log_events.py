@@ -44,7 +44,7 @@ def logged_events() -> dict[str, set[str]]:
     events = defaultdict(set)
     for path in files("replog"):
         source = path.read_text()
-        if not any(word in source for word in ("structlog", "Logger", "EventLog", "LinkLog")):
+        if not any(word in source for word in ("structlog", "Logger", "EventLog", "LinkLog", "node.log.")):
             continue
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.args:

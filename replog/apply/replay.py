@@ -24,9 +24,10 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
 
 from .applier import Applier
-from .compatibility import python_tag
+from .compatibility import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
 from .executor import Outcome
 from .outcomes import Replies
+from .versions import CLUSTER_VERSION_10
 
 
 @contextmanager
@@ -102,9 +103,12 @@ class Replayed:
 
 
 def refuse_other_python(terms: Mapping[str, str]) -> None:
-    """Raise ``Refused`` if the compatibility parameters ``terms`` name another Python version than this process's."""
-    python = terms.get("Python", python_tag())
-    if python != python_tag():
+    """Raise ``Refused`` if the compatibility parameters ``terms`` name another Python version than this process's.
+
+    From cluster version 10 on, a cluster may mix Python versions, and the digests verify a replay.
+    """
+    python = terms.get(PYTHON_LABEL, python_tag())
+    if python != python_tag() and int(terms.get(CLUSTER_VERSION_LABEL, 0)) < CLUSTER_VERSION_10:
         raise Refused(
             f"cannot replay the log: the cluster applied it with Python {python}, and Python {python_tag()} "
             f"might compute a different state; use {python}."
@@ -143,8 +147,7 @@ def replay(
         if slot in digests:
             _compare(slot, applier.digest.hex(), digests[slot])
             compared_through = slot
-        if applier.unflushed_keys >= _UNFLUSHED_KEYS_MAX:
-            _flush(applier)
+        flush_if_large(applier)
     _flush(applier)
     return Replayed(
         commands=applier.commands_applied,
@@ -168,6 +171,12 @@ def _first_error(slot: Slot, outcomes: Iterable[Outcome]) -> str:
     """Return the text of the first error in ``slot``, ignoring cached replies that come from earlier slots."""
     told = (message for _, message, _ in outcomes if isinstance(message, Replies) and message.slot == slot)
     return next(replies.replies[replies.failed[0]] for replies in told if replies.failed).decode()
+
+
+def flush_if_large(applier: Applier) -> None:
+    """Flush the state if many changes are in memory. Call this between the slots of a replay."""
+    if applier.unflushed_keys >= _UNFLUSHED_KEYS_MAX:
+        _flush(applier)
 
 
 def _flush(applier: Applier) -> None:

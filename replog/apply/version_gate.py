@@ -69,7 +69,7 @@ class VersionGate:
         self, machine: StateMachine, store: StateStore, loop: CommandLoop, stored_version: int, founding_version: int
     ) -> None:
         self._machine, self._store, self._loop = machine, store, loop
-        name = f"{type(machine).__module__}:{type(machine).__qualname__}"
+        name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
         self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
         self.versions = read_versions(store)
         self.is_supported = self._supports(self.versions)
@@ -214,7 +214,9 @@ class VersionGate:
 
 def _after_step(progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> MigrationProgress | None:
     if has_failed:
-        return replace(progress, error=reply.decode(errors="replace") or "the step failed")
+        return replace(
+            progress, error=reply.decode(errors="replace") or "the step failed", failures=progress.failures + 1
+        )
     return None if reply == _DONE else replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :])
 
 

@@ -39,12 +39,14 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
         steps: The number of steps that have succeeded.
         cursor: What the last step returned. Empty before the first step.
         error: Why the last step failed, which pauses the migration. The text may differ between replicas.
+        failures: The number of steps that have failed.
     """
 
     from_version: int
     steps: int = 0
     cursor: bytes = b""
     error: str = ""
+    failures: int = 0
 
 
 class Versions(msgspec.Struct, array_like=True, frozen=True):

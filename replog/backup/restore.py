@@ -108,7 +108,7 @@ def restore_backup(
                 if point is not None:
                     options = session_options(facts.terms)
                     applier = Applier(point.make_machine(), store, options)
-                    slots = _slots(segments, facts, progress)
+                    slots = archived_slots(segments, facts, progress)
                     replayed = replay(
                         applier, slots, through=point.slot, until_ms=point.time_ms, digests=digests_of(segments)
                     )
@@ -138,7 +138,7 @@ def load_into(
         ) from None
 
 
-def _slots(segments: Sequence[Segment], facts: BackupFacts, progress: Progress) -> Iterator[tuple[Slot, bytes]]:
+def archived_slots(segments: Sequence[Segment], facts: BackupFacts, progress: Progress) -> Iterator[tuple[Slot, bytes]]:
     """Yield the archived slots after the backup's slot, and report progress."""
     all_bytes = sum(segment.facts.value_bytes for segment in segments)
     done = 0
@@ -162,13 +162,17 @@ def _segments(point: RestoreTarget, facts: BackupFacts) -> list[Segment]:
         )
     if point.time_ms is not None and point.time_ms < facts.log_time_ms:
         raise Refused("cannot restore to the requested time: the backup was taken after it; use an older backup.")
-    chain = chain_from(point.archive, facts.cluster_id, facts.slot)
-    _check_same_log(chain, facts, point.archive)
-    last = chain[-1].facts
-    if point.slot is not None and point.slot > last.last_slot:
-        raise Refused(
-            f"cannot restore to slot {point.slot:,}: the archive {point.archive} ends at slot {last.last_slot:,}."
-        )
+    segments = segments_after(point.archive, facts)
+    last_slot = segments[-1].facts.last_slot if segments else facts.slot
+    if point.slot is not None and point.slot > last_slot:
+        raise Refused(f"cannot restore to slot {point.slot:,}: the archive {point.archive} ends at slot {last_slot:,}.")
+    return segments
+
+
+def segments_after(archive: Path, facts: BackupFacts) -> list[Segment]:
+    """Return the archive's segments with slots after the backup. Raise ``Refused`` if it does not continue that log."""
+    chain = chain_from(archive, facts.cluster_id, facts.slot)
+    _check_same_log(chain, facts, archive)
     return [segment for segment in chain if segment.facts.last_slot > facts.slot]
 
 

@@ -18,6 +18,7 @@ from replog.net.tls.credentials import TlsChoice as TlsChoice
 from replog.net.tls.credentials import TlsOptions as TlsOptions
 from replog.wire.client_messages import LogEntry as LogEntry
 from replog.wire.status import NodeStatus as NodeStatus
+from replog.wire.status import NodeVersions as NodeVersions
 
 from .admin.requests import ask_cluster as ask_cluster
 from .admin.requests import ask_query as ask_query
@@ -27,6 +28,9 @@ from .admin.requests import get_cluster_status as get_cluster_status
 from .admin.requests import get_node_status as get_node_status
 from .admin.requests import query_node as query_node
 from .admin.requests import request_leader_transfer as request_leader_transfer
+from .admin.upgrade import MemberVersions as MemberVersions
+from .admin.upgrade import UpgradeResult as UpgradeResult
+from .admin.upgrade import UpgradeStatus as UpgradeStatus
 from .call import Receipt as Receipt
 from .call import Timing as Timing
 from .client import Client as Client

@@ -16,6 +16,7 @@ from replog.paxos.effects import Refusal
 from replog.wire.client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.link_progress import HANGS
+from replog.wire.profile import BASE_WIRE_VERSION, RELEASE
 
 from .dial import DIAL_TIMEOUT_S, DNS_PENDING, connected_socket, greet, in_words, split_advertised_address
 from .link import Link, LinkClosed, Untrusted
@@ -52,6 +53,7 @@ async def ask(
     timeout_s: float,
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
+    wire_version: int = BASE_WIRE_VERSION,
 ) -> Answer[Reply]:
     """Send one request to the node at ``address`` and return the first reply of a ``wanted`` type.
 
@@ -60,11 +62,12 @@ async def ask(
 
     Args:
         cluster: The expected cluster id. A node of another cluster refuses the request. Empty accepts any cluster.
+        wire_version: The wire version that added the request. It is not sent to a node that lacks this version.
 
     Raises:
         ConfigError: The TLS files cannot be used.
     """
-    connection = _OneShotConnection(credentials_of(tls), cluster)
+    connection = _OneShotConnection(credentials_of(tls), cluster, wire_version)
     reply: Reply | None = None
     problem, is_refusal = "", False
     host = ""
@@ -93,7 +96,8 @@ async def ask(
 class _OneShotConnection:
     """A one-shot connection that performs the handshake, sends one request and waits for its reply."""
 
-    def __init__(self, credentials: Credentials | None, cluster: bytes) -> None:
+    def __init__(self, credentials: Credentials | None, cluster: bytes, wire_version: int) -> None:
+        self._wire_version = wire_version
         self._credentials = credentials
         self._cluster = cluster
         self.is_connected = False
@@ -106,6 +110,10 @@ class _OneShotConnection:
         """Send the request and return its reply, or None if the node refused the connection or the request."""
         self.link, self.welcome = await self._handshake(host, port)
         if self.welcome.refusal:
+            return None
+        if self.welcome.profile.wire_max < self._wire_version:
+            reason = f"it runs replog {self.welcome.profile.release}, which lacks this request of replog {RELEASE}"
+            self.refusal = RequestRefused(0, "unsupported", reason)
             return None
         frame = encode_frame(Kind.CLIENT, [question])
         if 0 < self.welcome.submission_bytes_max < len(frame):

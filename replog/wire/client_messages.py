@@ -25,6 +25,8 @@ from replog.paxos.ballot import Count, NodeId, Slot
 from replog.paxos.membership import Member
 from replog.paxos.messages import Name
 
+from .upgrade_messages import UpgradeAnswer, UpgradeRequest
+
 REQUESTS_MAX = 65_536
 """The most reads in one message."""
 TRACE_LENGTH = 55
@@ -174,7 +176,16 @@ class Ping(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
 
 
 ClientMessage = (
-    Submit | Query | Follow | StatusRequest | TransferRequest | ChangeMembersRequest | FetchState | NoteSafe | Ping
+    Submit
+    | Query
+    | Follow
+    | StatusRequest
+    | TransferRequest
+    | ChangeMembersRequest
+    | FetchState
+    | NoteSafe
+    | Ping
+    | UpgradeRequest
 )
 
 # --- node to client ---------------------------------------------------------------------------------------
@@ -355,6 +366,7 @@ NodeMessage = (
     | StatePiece
     | SlotTiming
     | RequestRefused
+    | UpgradeAnswer
 )
 
 # --- admission ---

@@ -31,7 +31,7 @@ from replog.paxos.messages import Message
 from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
-from .profile import BASE_PROFILE, Profile
+from .profile import BASE_PROFILE, RELEASE, Profile
 
 FRAME_VERSION = 2
 """Never changes, so that any two releases can exchange a handshake. ``profile`` negotiates what follows it."""
@@ -41,6 +41,7 @@ HELLO_BYTES_MAX = 4096
 MESSAGES_MAX = 65_536
 """The most messages in one frame to a node. It also limits the total reads, and members, in a client's frame."""
 _MAGIC = 0xA7
+_FIRST_FRAME_VERSION = 1
 TLS_HANDSHAKE = 0x16
 """The first byte of a TLS connection. No replog frame starts with it."""
 _HEADER = struct.Struct(">BBBHII")
@@ -53,6 +54,10 @@ class FrameError(ReplogError):
     """The received bytes are not a valid frame or message. The receiver closes the connection."""
 
     exit_code = 4
+
+
+class FirstReleaseFrame(FrameError):
+    """The other end runs the first release, whose frames have another version number."""
 
 
 class Kind(enum.IntEnum):
@@ -172,6 +177,16 @@ def encode_frame(kind: Kind, content: Hello | Welcome | Sequence[Message | Clien
     return _HEADER.pack(_MAGIC, FRAME_VERSION, kind, 0, len(payload), crc32c.crc32c(payload)) + payload
 
 
+def encode_first_release_refusal(node: int) -> bytes:
+    """Return a ``Welcome`` frame that the first release can read, and that tells it to upgrade."""
+    refusal = (
+        f"n{node} runs replog {RELEASE}, which cannot work with nodes or clients of the first release (commit "
+        "7792e108): upgrade this program"
+    )
+    payload = _encoder.encode((b"", node, b"", refusal))
+    return _HEADER.pack(_MAGIC, _FIRST_FRAME_VERSION, Kind.WELCOME, 0, len(payload), crc32c.crc32c(payload)) + payload
+
+
 def decode_payload(kind: Kind, payload: bytes | memoryview, wanted: type[_T]) -> _T:
     """Decode the payload of a frame of type ``kind``. Raise ``FrameError`` if it is malformed."""
     try:
@@ -279,6 +294,11 @@ class FrameSplitter:
             return FrameError("the other end uses TLS, but this end does not: its [tls] mode is off")
         if magic != _MAGIC or reserved != 0:
             return FrameError("the received bytes are not a replog frame; check whether another program uses this port")
+        if version == _FIRST_FRAME_VERSION:
+            return FirstReleaseFrame(
+                f"received frame format {version} of the first release (commit 7792e108), but replog {RELEASE} uses "
+                f"{FRAME_VERSION}: upgrade the other end"
+            )
         if version != FRAME_VERSION:
             return FrameError(
                 f"received frame format {version}, but this release uses {FRAME_VERSION}: use the same release "

@@ -15,6 +15,7 @@ import attrs
 import cattrs
 
 from .codec import FrameError
+from .profile import BASE_PROFILE
 
 
 @attrs.frozen(kw_only=True)
@@ -104,6 +105,40 @@ class ToldEvent:
 
 
 @attrs.frozen(kw_only=True)
+class NodeVersions:
+    """The versions that a node supports, and those in force at its applied slot. The defaults describe release 0.1.
+
+    Attributes:
+        python: The Python version, or empty if unknown.
+        wire_min, wire_max: The range of wire versions.
+        cluster_min, cluster_max: The range of cluster versions.
+        cluster_version: The cluster version in force.
+        prepared_version: The cluster version that a release must have to open the node's state.
+        machine: The state machine's class as ``module:Class``. Empty if it is unknown or the node is a witness.
+        machine_min, machine_max: The range of versions that the state machine declares.
+        machine_version: The state machine version in force.
+        migrating_from: The version from which rows are still being migrated, or None.
+        migration_steps: The number of steps of that migration that have succeeded.
+        migration_error: Why that migration is paused; empty if it is not.
+    """
+
+    python: str = ""
+    wire_min: int = BASE_PROFILE.wire_min
+    wire_max: int = BASE_PROFILE.wire_max
+    cluster_min: int = BASE_PROFILE.cluster_min
+    cluster_max: int = BASE_PROFILE.cluster_max
+    cluster_version: int = BASE_PROFILE.cluster_version
+    prepared_version: int = BASE_PROFILE.prepared_version
+    machine: str = ""
+    machine_min: int = 1
+    machine_max: int = 1
+    machine_version: int = 1
+    migrating_from: int | None = None
+    migration_steps: int = 0
+    migration_error: str = ""
+
+
+@attrs.frozen(kw_only=True)
 class NodeStatus:
     """A node's status at one point in time.
 
@@ -142,6 +177,7 @@ class NodeStatus:
         sync_p50_ms, sync_p99_ms: The worst fsync latency percentiles in the last minute of activity, or None in the
             first seconds.
         version: The replog version.
+        versions: The supported cluster and state machine versions, and those in force.
         uptime_s: The seconds since the node started.
         membership_version, voters, learners: The node's current membership, with nodes listed by name.
         witnesses: The voters and learners that store the log but no state.
@@ -211,6 +247,7 @@ class NodeStatus:
     sync_p50_ms: float | None = None
     sync_p99_ms: float | None = None
     version: str = ""
+    versions: NodeVersions = NodeVersions()
     uptime_s: float = 0.0
     membership_version: int = 0
     members: dict[str, str] = attrs.field(factory=dict)

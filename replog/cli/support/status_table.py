@@ -13,6 +13,7 @@ import attrs
 from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
 from replog.client.admin.quorum_analysis import connected_peers_of
+from replog.client.admin.upgrade import describe_machines, upgrade_status_of
 from replog.wire.status import format_moment, format_span
 
 if TYPE_CHECKING:
@@ -138,6 +139,8 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
     lines: list[Text | Table] = [verdict_line(report), member_table(report, width=width)]
     if line := membership_line(report.membership):
         lines.append(Text(line))
+    if line := versions_line(report):
+        lines.append(Text(shown(line)))
     lines += [Text(line) for line in saved_lines(report.saved)]
     for step in report.next_steps:
         lines.append(Text.assemble(("next: ", "bold"), step))
@@ -150,6 +153,17 @@ def membership_line(membership: MembersReport) -> str:
         return ""
     line = f"members: version {membership.version}"
     return f"{line}; {removed_text(membership)}" if membership.removed else line
+
+
+def versions_line(report: ClusterReport) -> str:
+    """Format the state machine's name and versions. Return "" if no member reports them."""
+    status = upgrade_status_of(report)
+    if status is None or not (machines := describe_machines(status)):
+        return ""
+    line = f"state machine: {machines}; version {status.machine_version} in force"
+    if status.is_migrating:
+        line += ", migration paused" if status.migration_error else ", migration running"
+    return f"{line} (see `replog upgrade status`)" if status.next_steps else line
 
 
 def saved_lines(saved: SavedReport) -> Iterator[str]:

@@ -82,6 +82,7 @@ class MembersReport:
     next_node: str = ""
     removed: tuple[str, ...] = ()
     may_wipe_removed: bool = False
+    witnesses: tuple[str, ...] = ()
 
 
 @attrs.frozen(kw_only=True)

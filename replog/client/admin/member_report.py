@@ -6,6 +6,8 @@ from collections.abc import Mapping
 
 import attrs
 
+from replog.wire.status import NodeVersions
+
 UNNAMED = "?"
 """The node name shown for an endpoint that did not answer and that no other node lists as a member."""
 
@@ -47,6 +49,7 @@ class MemberReport:
         awaited_peers: The peers that the node must try to contact before it votes, because its log was empty at start.
         is_namesake: The node belongs to another cluster with the same name.
         disowned: The nodes that answer with a different data directory id than this node has recorded for them.
+        versions: The supported cluster and state machine versions, and those in force; None if the node is not up.
     """
 
     node: str
@@ -91,3 +94,4 @@ class MemberReport:
     awaited_peers: tuple[str, ...] = ()
     is_namesake: bool = False
     disowned: tuple[str, ...] = ()
+    versions: NodeVersions | None = None

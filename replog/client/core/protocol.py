@@ -34,6 +34,7 @@ from replog.wire.client_messages import (
     TransferAnswer,
 )
 from replog.wire.link_progress import Flow
+from replog.wire.upgrade_messages import UpgradeAnswer
 
 from .connection_state import Connection
 from .endpoints import Endpoints
@@ -168,7 +169,7 @@ class ClientProtocol:
                     self.reads.on_reply(message)
                 case MembersChanged():
                     self.meet(message.members, message.version)
-                case Pong() | Entries() | StatePiece():
+                case Pong() | Entries() | StatePiece() | UpgradeAnswer():
                     pass
             self.connection.on_message(message)
         return is_redirected

@@ -179,9 +179,7 @@ class ClientReads:
             overdue.append(self._pending.pop(read_id))
         self._waiting = [ready for ready in self._waiting if not self._pending.keys().isdisjoint(ready.read_ids)]
         for read in overdue:
-            self._refuse(
-                read, BEHIND, f"this node has applied only up to slot {self._position.applied_through}"
-            )
+            self._refuse(read, BEHIND, f"this node has applied only up to slot {self._position.applied_through}")
             if not is_leading and self._is_connected(read.caller.link):
                 self._redirect(read.caller.link)
         left = [*self._pending.values(), *(read for _, _, read in self._early)]

@@ -23,6 +23,7 @@ from replog.wire.client_messages import (
     Submit,
     TransferRequest,
 )
+from replog.wire.upgrade_messages import UpgradeRequest
 
 REASONS: Final = {
     Refusal.OVERLOADED: "the leader's queue is full; send less at a time",
@@ -40,7 +41,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return SubmissionRefused(message.session, _first_sequence_in(message), code, reason)
         case Query():
             return QueryRefused(message.first_id, len(message.requests), code, reason)
-        case StatusRequest() | TransferRequest() | ChangeMembersRequest() | NoteSafe():
+        case StatusRequest() | TransferRequest() | ChangeMembersRequest() | NoteSafe() | UpgradeRequest():
             return RequestRefused(message.request, code, reason)
         case Follow() | FetchState() | Ping():
             return RequestRefused(0, code, reason)

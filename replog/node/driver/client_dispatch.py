@@ -53,6 +53,7 @@ from replog.wire.client_messages import (
     TransferRequest,
     admit,
 )
+from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
 
 from .peer_handler import PeerHandler
 from .upgrades import Upgrades
@@ -90,6 +91,7 @@ class ClientDispatcher:
         self._clients = clients
         self._client_port = client_port
         self._jobs = jobs
+        self._upgrades = upgrades
         self._options = options
         self._status = status
         self._status_asked: list[tuple[ClientLink, StatusRequest]] = []
@@ -205,6 +207,8 @@ class ClientDispatcher:
                 self._transfer(caller, message, now_s)
             case ChangeMembersRequest():
                 self._change_members(caller, message)
+            case UpgradeRequest():
+                self._upgrade(caller, message, now_s)
             case FetchState() if not self._jobs.has_state:
                 clients.enqueue(link, refusal_of(message, NO_STATE, REASON))
             case FetchState():
@@ -331,7 +335,7 @@ class ClientDispatcher:
             reports[part] = self._status(part)
         self._clients.enqueue(link, Status(message.request, reports[part]), len(reports[part]))
 
-    def _require_leader(self, caller: Caller, message: TransferRequest | ChangeMembersRequest) -> bool:
+    def _require_leader(self, caller: Caller, message: TransferRequest | ChangeMembersRequest | UpgradeRequest) -> bool:
         """Return whether this node is the leader. If it is not, reject the request and redirect the client."""
         if not self._replica.is_leading:
             self._clients.enqueue(
@@ -364,6 +368,16 @@ class ClientDispatcher:
                 self._audit.on_change_proposed(caller, answer.version)
             else:
                 self._audit.on_refused(caller, "change_members", answer.reason)
+        self._clients.enqueue(caller.link, answer)
+
+    def _upgrade(self, caller: Caller, message: UpgradeRequest, now_s: float) -> None:
+        if not self._require_leader(caller, message):
+            return
+        what = "activate_version" if message.machine_version else "finalize_upgrade"
+        audited = {"who": caller.who, "what": what, "other": caller.link.peer_address}
+        answer = self._upgrades.on_request(message, now_s, audited)
+        if answer.state in (UpgradeState.REFUSED, UpgradeState.UNREACHED):
+            self._audit.on_refused(caller, what, answer.reason)
         self._clients.enqueue(caller.link, answer)
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:

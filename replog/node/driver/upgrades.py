@@ -1,28 +1,56 @@
-"""The leader's part in changing versions: founding a cluster, and logging the steps of a migration.
+"""The leader's part in changing versions: founding a cluster, finalizing, activating, and driving a migration.
 
-``apply.versions`` defines the log entries. ``Upgrades`` also keeps this node's profile and those of its peers.
+``apply.version_gate`` defines what the log entries do. ``Upgrades`` decides when to propose them, from the profiles
+that the members sent in their handshakes. A member that is not connected has no known profile, so it blocks every
+change.
+
+Finalizing takes two phases, because release 0.1 would skip the activation and then misapply later slots. First every
+member durably marks its state (``PrepareCluster``). From then on the old release refuses that state, and the member
+refuses peers of the old release. Only then is ``ActivateCluster`` proposed, so no old node can ever receive it, not
+even one that joins or is rolled back meanwhile.
+
+Activating a machine version takes one phase, because code that lacks the version stops before its slot. The entry names
+the membership that was checked, and has no effect if another membership precedes it in the log.
 """
 
 from __future__ import annotations
 
 import platform
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import FoundCluster, MigrateStep, VersionEntry
-from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
+from replog.apply.submissions import (
+    ActivateCluster,
+    ActivateMachine,
+    FoundCluster,
+    MigrateStep,
+    PrepareCluster,
+    VersionEntry,
+)
+from replog.apply.versions import (
+    BASE_CLUSTER_VERSION,
+    CLUSTER_VERSION_10,
+    NEWEST_CLUSTER_VERSION,
+    Versions,
+    describe_range,
+)
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
-from replog.paxos.ballot import NodeId
+from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.wire.profile import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
 
 REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
 _PYTHON: Final = platform.python_version()
+_NOT_APPLIED: Final = "the log entry is not applied yet"
+
+_Plan = tuple[UpgradeState, str, VersionEntry | None]
+"""How far a request has come, the reason to report, and the entry to propose."""
 
 
 def own_profile(applier: Applier) -> Profile:
@@ -69,6 +97,8 @@ class Upgrades:
         self._proposed: VersionEntry | None = None
         self._repeat_at_s = 0.0
         """When the last proposed entry counts as lost, so that it may be proposed again."""
+        self._unaudited: dict[str, Any] | None = None
+        """The audit fields of the change that this node proposed and has not seen in force."""
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self.profiles[peer] = profile
@@ -99,6 +129,7 @@ class Upgrades:
         if versions != before:
             self._proposed = None
             self._log_change(before, versions)
+            self._audit_done(versions)
         self._versions, self._local = versions, local
         if (profile := own_profile(applier)) != self.profile:
             self.profile = profile
@@ -123,6 +154,86 @@ class Upgrades:
         theirs = (profile.founding_version for peer, profile in self.profiles.items() if peer in voters)
         return min((self._position.applier.local_versions.founding, *theirs))
 
+    # --- an operator's request ---
+
+    def on_request(self, request: UpgradeRequest, now_s: float, asker: dict[str, str]) -> UpgradeAnswer:
+        """Check an operator's request on the leader, and propose the next log entry for it if one is due.
+
+        Args:
+            asker: The fields that identify the caller and the request in the audit log.
+        """
+        versions = self._position.applier.versions
+        if not self._is_current() or self.is_founding():
+            state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
+        elif request.machine_version:
+            state, reason, entry = self._plan_activation(request, versions)
+        else:
+            state, reason, entry = self._plan_finalization(versions)
+        if entry is not None and self._propose(entry, now_s):
+            facts = {**asker, "version": entry.version}
+            if self._unaudited is None or self._unaudited | {"other": asker["other"]} != facts:  # each try reconnects
+                self._log.info("audit_proposed", **facts)
+            self._unaudited = facts
+        failures = versions.migration.failures if versions.migration else 0
+        return UpgradeAnswer(request.request, state, reason, versions.cluster, versions.machine, failures)
+
+    def _plan_finalization(self, versions: Versions) -> _Plan:
+        target = NEWEST_CLUSTER_VERSION
+        if versions.cluster >= target:
+            return UpgradeState.DONE, "", None
+        profiles = self._profiles_of(self._replica.membership.members)
+        for name, profile in profiles.items():
+            if profile is not None and profile.cluster_max < target:
+                has = describe_range(profile.cluster_min, profile.cluster_max)
+                reason = f"{name} runs replog {profile.release}, which has cluster {has} and lacks {target}"
+                return UpgradeState.REFUSED, f"{reason}; upgrade it to {self.profile.release} first", None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        if unprepared := [name for name, one in profiles.items() if one is None or one.prepared_version < target]:
+            reason = f"the state of {', '.join(unprepared)} is not marked with cluster version {target} yet"
+            return UpgradeState.PROPOSED, reason, PrepareCluster(target)
+        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateCluster(target)
+
+    def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        target, progress = request.machine_version, versions.migration
+        if target == versions.machine:
+            if progress is None:
+                return UpgradeState.DONE, "", None
+            if not progress.error:
+                return UpgradeState.MIGRATING, f"{progress.steps:,} steps of the migration are done", None
+            if request.resume_after != progress.failures:
+                reason = (
+                    f"state machine version {target} is in force, but its migration is paused because step "
+                    f"{progress.steps + 1:,} failed: {progress.error}. The step's writes were undone. Deploy a "
+                    "corrected migrate_step, then activate the version again."
+                )
+                return UpgradeState.PAUSED, reason, None
+        elif reason := _why_impossible(target, versions):
+            return UpgradeState.REFUSED, reason, None
+        membership = self._replica.membership
+        profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
+        for name, profile in profiles.items():
+            if profile is not None and not profile.machine_min <= target <= profile.machine_max:
+                has = describe_range(profile.machine_min, profile.machine_max)
+                reason = f"{name} runs {profile.machine} with {has}; deploy code that has version {target} first"
+                return UpgradeState.REFUSED, reason, None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
+
+    def _profiles_of(self, members: Iterable[NodeId]) -> dict[str, Profile | None]:
+        """Return the profile of each member by name, or None for a member that is not connected."""
+        known = self.profiles | {self._replica.node: self.profile}
+        return {node_name(member): known.get(member) for member in members}
+
+    def _audit_done(self, versions: Versions) -> None:
+        facts = self._unaudited
+        if facts and facts["version"] <= (
+            versions.cluster if facts["what"] == "finalize_upgrade" else versions.machine
+        ):
+            self._log.info("audit_done", **facts)
+            self._unaudited = None
+
     # --- proposing ---
 
     def _is_current(self) -> bool:
@@ -138,3 +249,23 @@ class Upgrades:
             return False
         self._proposed, self._repeat_at_s = entry, now_s + REPEAT_S
         return True
+
+
+def _why_impossible(target: int, versions: Versions) -> str:
+    """Return why the log does not allow a switch to machine version ``target``, or an empty string."""
+    if target < versions.machine:
+        return f"version {versions.machine} is in force, and a version cannot be taken back; activate a newer one"
+    if versions.cluster < CLUSTER_VERSION_10:
+        return f"cluster version {versions.cluster} has no state machine versions; run `replog upgrade finalize` first"
+    if versions.migration is not None:
+        return f"the migration to version {versions.machine} is unfinished; see `replog upgrade status`"
+    return ""
+
+
+def _unreached(profiles: dict[str, Profile | None]) -> str:
+    """Return a refusal that names the members whose profile is unknown, or an empty string if there are none."""
+    names = ", ".join(name for name, profile in profiles.items() if profile is None)
+    return names and (
+        f"the leader is not connected to {names}, so it cannot tell which versions run there; start every member, "
+        "or remove a lost one with `replog member remove`"
+    )

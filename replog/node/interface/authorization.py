@@ -28,6 +28,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.principal import Principal
 from replog.wire.profile import BASE_WIRE_VERSION
+from replog.wire.upgrade_messages import UpgradeRequest
 
 from .client_link import ClientLink
 
@@ -42,7 +43,7 @@ class Role(enum.StrEnum):
     BACKUP = "backup"
     """Download the whole state, including all clients' sessions, and report backup and archive progress."""
     ADMIN = "admin"
-    """Change the membership and transfer leadership."""
+    """Change the membership, transfer leadership, finalize an upgrade and activate a version."""
     PEER = "peer"
     """Take part in Paxos. It cannot be granted in ``[access]``: a node holds it through its node certificate."""
     ANYBODY = "anybody"
@@ -58,6 +59,7 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     NoteSafe: Role.BACKUP,
     TransferRequest: Role.ADMIN,
     ChangeMembersRequest: Role.ADMIN,
+    UpgradeRequest: Role.ADMIN,
     Ping: Role.ANYBODY,
     **dict.fromkeys(get_args(Message), Role.PEER),
 }

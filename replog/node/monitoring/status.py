@@ -16,7 +16,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
-from replog.wire.status import NodeStatus, RestoredFrom, format_span
+from replog.wire.status import NodeStatus, NodeVersions, RestoredFrom, format_span
 
 from .node_view import NodeView
 
@@ -93,6 +93,7 @@ def report(node: NodeView) -> NodeStatus:
         sync_p50_ms=node.sampler.sync_ms[0],
         sync_p99_ms=node.sampler.sync_ms[1],
         version=RELEASE,
+        versions=_versions(driver),
         uptime_s=round(node.uptime_s, 3),
         **_fetched(replica),
         links=_links(node),
@@ -110,6 +111,27 @@ def report(node: NodeView) -> NodeStatus:
         events=node.log.newest(EVENTS_SHOWN),
     )
     return _with_members(status, driver, node.link_handler.handshake.memory)
+
+
+def _versions(driver: Driver) -> NodeVersions:
+    profile, versions = driver.upgrades.profile, driver.applier.versions
+    progress = versions.migration
+    return NodeVersions(
+        python=profile.python,
+        wire_min=profile.wire_min,
+        wire_max=profile.wire_max,
+        cluster_min=profile.cluster_min,
+        cluster_max=profile.cluster_max,
+        cluster_version=versions.cluster,
+        prepared_version=profile.prepared_version,
+        machine=profile.machine,
+        machine_min=profile.machine_min,
+        machine_max=profile.machine_max,
+        machine_version=versions.machine,
+        migrating_from=progress.from_version if progress else None,
+        migration_steps=progress.steps if progress else 0,
+        migration_error=progress.error if progress else "",
+    )
 
 
 def _role(driver: Driver, *, is_voter: bool) -> str:

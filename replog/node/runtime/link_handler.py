@@ -106,13 +106,15 @@ class LinkHandler:
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self._put(PeerProfileChanged(peer, profile))
 
-    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
+    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> str:
         if welcome.cluster != self._identity.cluster:
-            return
+            return welcome.refusal
         # Earlier releases send no refusal code. The text only starts an inquiry and decides nothing.
         is_about_incarnation = welcome.refusal.startswith(f"{node_name(self._identity.node)} has another incarnation")
         address = dict(welcome.members).get(peer, "")[:ADDRESS_CHARACTERS_MAX]
         self._put(RefusedByPeer(peer, address, is_about_incarnation))
+        # Release 0.1 refuses a newer one without naming either release.
+        return self.handshake.release_refusal(peer, welcome.profile) or welcome.refusal
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None:
         """Deliver a peer's messages and run the driver immediately, because the peer is waiting for the reply.

@@ -31,11 +31,13 @@ from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
     HELLO_BYTES_MAX,
     ONE_SHOT_CLIENT_NAME,
+    FirstReleaseFrame,
     FrameError,
     Hello,
     Kind,
     Welcome,
     decode_payload,
+    encode_first_release_refusal,
     encode_frame,
     hello_of,
 )
@@ -132,8 +134,8 @@ class Handler(Protocol):
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None: ...
 
-    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> None:
-        """Handle a peer's refusal of this node's handshake."""
+    def on_peer_refusal(self, peer: NodeId, welcome: Welcome) -> str:
+        """Handle a peer's refusal of this node's handshake, and return the reason to report."""
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None: ...
 
@@ -304,8 +306,8 @@ class Transport:
 
     def _refusal_of(self, peer: NodeId, welcome: Welcome) -> str:
         if welcome.refusal:
-            self._handler.on_peer_refusal(peer, welcome)
-        return welcome.refusal or _wrong_node(welcome.node, peer) or self._handler.admit(hello_of(welcome))
+            return self._handler.on_peer_refusal(peer, welcome)
+        return _wrong_node(welcome.node, peer) or self._handler.admit(hello_of(welcome))
 
     async def _accept_forever(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:
         while True:
@@ -328,7 +330,11 @@ class Transport:
             self.limiter.receive(link)
             with trio.fail_after(self._options.greeting_timeout_s):
                 await self.trust.on_accepted(link)
-                frames = await link.receive()
+                try:
+                    frames = await link.receive()
+                except FirstReleaseFrame:
+                    link.write(encode_first_release_refusal(self._node))
+                    raise
             hello = decode_payload(Kind.HELLO, frames[0][1], Hello)
             refusal = self.trust.refusal_of(link, hello) or self._handler.admit(hello)
             refusal = refusal or _wrong_node(self._node, hello.sought or self._node) or self._admit(link, hello)

@@ -23,7 +23,16 @@ from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, r
 
 from .interface import StateStore
 from .rows import RECORDS, SUM_BYTES, is_sound
-from .snapshot_stream import FRAME_BYTES, HEADER, STREAM_VERSION, Body, End, Rows, decode_frame
+from .snapshot_stream import (
+    FRAME_BYTES,
+    HEADER,
+    READABLE_STREAM_VERSIONS,
+    STREAM_VERSION,
+    Body,
+    End,
+    Rows,
+    decode_frame,
+)
 from .write_buffer import Row
 
 _KIND: Final = "backup"
@@ -195,10 +204,10 @@ class BackupFile:
 
     def _read_page(self) -> BackupFacts:
         facts, _ = read_page(self._descriptor, self.path, _KIND, _VERSION, BackupFacts)
-        if facts.stream_version != STREAM_VERSION:
+        if facts.stream_version not in READABLE_STREAM_VERSIONS:
             raise Refused(
-                f"{self.path} has snapshot format {facts.stream_version}, but this release reads {STREAM_VERSION}; "
-                f"use release {facts.release} to restore it, then upgrade by replacing the nodes one by one."
+                f"{self.path} has snapshot format {facts.stream_version}, but this release reads formats "
+                f"{READABLE_STREAM_VERSIONS[0]} to {STREAM_VERSION}; use release {facts.release} to restore it."
             )
         return facts
 

@@ -23,7 +23,7 @@ from replog.storage.lmdb.page_cache import settle
 
 from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_directory
 from .rows import first_damaged
-from .snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame
+from .snapshot_stream import READABLE_STREAM_VERSIONS, Begin, Body, End, Rows, decode_frame
 
 COMMIT_BYTES: Final = 4 * 2**20
 """Received rows are committed in batches of this size, which bounds memory use and the work lost in a crash."""
@@ -177,7 +177,7 @@ class ReceivedSnapshot:
             raise Damaged("the received state snapshot has frames in the wrong order")
         match body:
             case Begin(version, name, applied_through):
-                if version != STREAM_VERSION or name != receiving.name:
+                if version not in READABLE_STREAM_VERSIONS or name != receiving.name:
                     raise Damaged(
                         f"the received data belongs to another snapshot, or its format version ({version}) "
                         "is unsupported"

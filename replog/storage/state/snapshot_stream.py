@@ -35,6 +35,9 @@ from .rows import RECORDS, TREE_NAMES, first_damaged, seal
 from .write_buffer import Row
 
 STREAM_VERSION: Final = 3
+"""The version that is written. A newer one may be written only once a cluster version guarantees that peers read it."""
+READABLE_STREAM_VERSIONS: Final = range(3, STREAM_VERSION + 1)
+"""The lower end never rises, because every backup contains a stream."""
 FRAME_BYTES: Final = 256 * 1024
 """A frame is closed when its rows reach this size; a row is never split, so a large value makes a large frame."""
 READERS_AT_ONCE: Final = 4

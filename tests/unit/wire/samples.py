@@ -62,6 +62,8 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
+from replog.wire.profile import Profile
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
 
 CLUSTER = bytes(range(16))
 INCARNATION = bytes(range(16, 32))
@@ -77,6 +79,7 @@ GREETINGS: list[Hello | Welcome] = [
     Welcome(CLUSTER, 1, INCARNATION, "a reason"),
     Welcome(CLUSTER, 1, INCARNATION, name="client/shop"),
     Hello(CLUSTER, 2, INCARNATION, lineage=Lineage(INCARNATION, (NodeId(1), NodeId(2)))),
+    Hello(CLUSTER, 2, INCARNATION, profile=Profile("0.2.0", 2, 3, 9, 10, 10, 10, 10, "3.12.1", "app:Accounts", 1, 2)),
 ]
 
 PEER_MESSAGES: list[Message] = [
@@ -121,6 +124,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     Ping(13),
     FetchState(b"s" * 16, 2**20),
     NoteSafe(14, 1_700_000_000_000, 9_000),
+    UpgradeRequest(7, 2, 1),
 ]
 
 NODE_MESSAGES: list[NodeMessage] = [
@@ -142,6 +146,7 @@ NODE_MESSAGES: list[NodeMessage] = [
     SlotTiming(Slot(5), 10, 2000, 300, 40, NodeId(2)),
     MembersChanged(3, ((NodeId(1), "10.0.0.1:7101"), (NodeId(4), "10.0.0.4:7101"))),
     RequestRefused(12, "not_allowed", "client/shop lacks the role admin"),
+    UpgradeAnswer(7, UpgradeState.PAUSED, "a reason", 10, 2, 1),
 ]
 
 MEMBERSHIPS = {

@@ -58,6 +58,8 @@ def _right(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
             return st.dictionaries(_right(kind.key_type), _values(kind.value_type), max_size=4)
         case msgspec.inspect.UnionType():
             return st.one_of(*map(_right, kind.types))
+        case msgspec.inspect.EnumType():
+            return st.sampled_from([member.value for member in kind.cls])
         case msgspec.inspect.NoneType():
             return st.none()
     raise AssertionError(f"no values for {kind}")

@@ -1,0 +1,231 @@
+"""Rehearses a deploy: replays a backup and its log archive with new code, and finds where the results differ.
+
+The archive's digests show *that* the new code computes another state. The old code shows *where*: it replays the same
+slots in a second process, so that it may have the same module names or another Python, and the two are compared command
+by command. The replay runs in temporary directories, and no cluster is contacted.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, closing
+from itertools import zip_longest
+from pathlib import Path
+from typing import Final
+
+import attrs
+import msgspec
+
+from replog.errors import ConfigError, Refused
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.state_machine import StateMachine
+from replog.storage.state.backup_file import BackupFile, Progress
+
+from .replay_trace import LENGTH_BYTES, CommandTrace, SlotTrace, trace_replay
+from .restore import segments_after
+from .segment_file import digests_of
+
+_ERROR_BYTES_MAX: Final = 2000
+
+
+@attrs.frozen(kw_only=True)
+class OldCode:
+    """The code that the cluster ran.
+
+    Attributes:
+        state_machine: Its class, as ``module:Class``.
+        path: A directory to import it from, ahead of the installed packages.
+        python: The interpreter to run it with. This release of replog must be installed there.
+    """
+
+    state_machine: str
+    path: Path | None = None
+    python: Path | None = None
+
+
+@attrs.frozen(kw_only=True)
+class ChangedKey:
+    """A key that the old and the new code wrote differently.
+
+    Attributes:
+        old, new: The written values. None if the key was deleted or not written.
+        is_written_by_old, is_written_by_new: Whether that code wrote or deleted the key.
+    """
+
+    key: bytes
+    old: bytes | None
+    new: bytes | None
+    is_written_by_old: bool
+    is_written_by_new: bool
+
+
+@attrs.frozen(kw_only=True)
+class Difference:
+    """The first place where the new code's results differ.
+
+    Attributes:
+        first_slot, slot: The range of slots that contains the difference. They are equal if the old code was given.
+        offset: The command's position in its slot. This and the other fields are set only if the old code was given.
+        payload: The command, or the cursor of a migration step.
+        old_reply, new_reply: The replies, or the error texts if the command failed.
+        keys: The keys that were written differently.
+    """
+
+    first_slot: Slot
+    slot: Slot
+    offset: int | None = None
+    payload: bytes | None = None
+    is_migration_step: bool = False
+    old_reply: bytes | None = None
+    new_reply: bytes | None = None
+    has_old_failed: bool = False
+    has_new_failed: bool = False
+    keys: tuple[ChangedKey, ...] = ()
+
+
+@attrs.frozen(kw_only=True)
+class Rehearsal:
+    """The result of a rehearsal.
+
+    Attributes:
+        first_slot, last_slot: The slots that were replayed.
+        commands: The number of commands in them.
+        compared_through: The last slot up to which the new code is known to give the same results; 0 if there is none.
+        difference: The first difference, or None.
+    """
+
+    first_slot: Slot
+    last_slot: Slot
+    commands: int
+    compared_through: Slot
+    difference: Difference | None
+
+
+def rehearse(
+    backup: Path,
+    archive: Path,
+    machine: StateMachine,
+    old: OldCode | None = None,
+    progress: Progress = lambda _done, _all: None,
+) -> Rehearsal:
+    """Replay ``archive`` on top of ``backup`` with ``machine``, and stop at the first difference.
+
+    Raises:
+        Refused: There is nothing to replay or to compare with, or ``old`` is not the code that the cluster ran.
+        ConfigError: The old code cannot be run, or a state machine lacks a version that was in force.
+        Damaged, StorageError, OSError: A file is corrupt, or cannot be read or written.
+    """
+    with BackupFile(backup) as opened:
+        first = Slot(opened.facts.slot + 1)
+        segments = segments_after(archive, opened.facts)
+    if not segments:
+        raise Refused(f"the archive {archive} has no slot after the backup's slot {first - 1:,}; use an older backup.")
+    recorded = {slot: digest for slot, digest in digests_of(segments).items() if slot >= first}
+    if not recorded and old is None:
+        raise Refused(
+            f"the archive {archive} records no digest after the backup's slot {first - 1:,}, so there is nothing to "
+            "compare with. Use an older backup or a longer archive, or name the old code with --old-state-machine."
+        )
+    last, commands, compared_through, difference = BEFORE_LOG, 0, BEFORE_LOG, None
+    with ExitStack() as stack:
+        news = stack.enter_context(closing(trace_replay(backup, archive, machine, progress)))
+        olds = stack.enter_context(closing(_trace_in_child(backup, archive, old))) if old is not None else None
+        for new in news:
+            last, commands = new.slot, commands + len(new.commands)
+            if olds is not None:
+                before = next(olds)
+                _check_old_code(before, recorded)
+                if before.digest != new.digest:
+                    difference = _first_difference(new.slot, before.commands, new.commands)
+            elif _contradicts_cluster(new, recorded):
+                difference = Difference(first_slot=max(first, Slot(compared_through + 1)), slot=new.slot)
+            if difference is not None:
+                break
+            if olds is not None or new.slot in recorded:
+                compared_through = new.slot
+    return Rehearsal(
+        first_slot=first, last_slot=last, commands=commands, compared_through=compared_through, difference=difference
+    )
+
+
+def _contradicts_cluster(trace: SlotTrace, recorded: dict[Slot, str]) -> bool:
+    return recorded.get(trace.slot, trace.digest) != trace.digest
+
+
+def _check_old_code(trace: SlotTrace, recorded: dict[Slot, str]) -> None:
+    if _contradicts_cluster(trace, recorded):
+        raise Refused(
+            f"the old code computes another state than the cluster did, at or before slot {trace.slot:,}. Name the "
+            "code that the cluster ran, or use a backup that was made after its last change of behaviour."
+        )
+
+
+def _first_difference(slot: Slot, olds: Sequence[CommandTrace], news: Sequence[CommandTrace]) -> Difference:
+    """Return the first command of a slot whose reply or writes differ. Error texts are not compared."""
+    for old, new in zip_longest(olds, news):
+        if old is None or new is None:
+            break
+        is_same_reply = old.has_failed == new.has_failed and (old.has_failed or old.reply == new.reply)
+        if not is_same_reply or old.writes != new.writes:
+            return Difference(
+                first_slot=slot,
+                slot=slot,
+                offset=old.offset,
+                payload=old.payload,
+                is_migration_step=old.is_migration_step,
+                old_reply=old.reply,
+                new_reply=new.reply,
+                has_old_failed=old.has_failed,
+                has_new_failed=new.has_failed,
+                keys=_changed_keys(dict(old.writes), dict(new.writes)),
+            )
+    return Difference(first_slot=slot, slot=slot)
+
+
+def _changed_keys(old: dict[bytes, bytes | None], new: dict[bytes, bytes | None]) -> tuple[ChangedKey, ...]:
+    return tuple(
+        ChangedKey(
+            key=key, old=old.get(key), new=new.get(key), is_written_by_old=key in old, is_written_by_new=key in new
+        )
+        for key in old | new
+        if (key in old, old.get(key)) != (key in new, new.get(key))
+    )
+
+
+def _trace_in_child(backup: Path, archive: Path, old: OldCode) -> Generator[SlotTrace, None, None]:
+    """Run ``replay_trace`` with the old code in a child process, and yield what it sends through a pipe."""
+    if old.path is not None and not old.path.is_dir():
+        raise ConfigError(f"{old.path} is not a directory; name the directory from which the old code is imported.")
+    decode: Callable[[bytes], SlotTrace] = msgspec.msgpack.Decoder(SlotTrace).decode
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="replog-rehearse-"))
+        errors = stack.enter_context(tempfile.TemporaryFile())
+        reading, writing = os.pipe()
+        pipe = stack.enter_context(open(reading, "rb"))
+        python = old.python or sys.executable
+        arguments = (writing, backup, archive, old.state_machine, old.path or "")
+        try:
+            child = subprocess.Popen(
+                [python, "-P", "-m", "replog.backup.replay_trace", *map(str, arguments)],
+                env=os.environ | {"TMPDIR": folder},  # so that a killed child leaves no state behind
+                pass_fds=(writing,),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=errors,
+            )
+        except OSError as error:
+            raise ConfigError(f"cannot run the old code with {python}: {error.strerror}.") from None
+        finally:
+            os.close(writing)
+        stack.enter_context(child)
+        stack.callback(child.kill)
+        while (size := int.from_bytes(pipe.read(LENGTH_BYTES), "big")) and len(data := pipe.read(size)) == size:
+            yield decode(data)
+        code = child.wait()
+        errors.seek(0)
+        text = errors.read()[-_ERROR_BYTES_MAX:].decode(errors="replace").strip()
+        raise ConfigError(f"the replay with the old code ended early (exit code {code}): {text}")

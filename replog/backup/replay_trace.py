@@ -1,0 +1,129 @@
+"""Replays a backup and its log archive in a temporary directory, and reports every command's reply and writes.
+
+``rehearsal`` calls ``trace_replay`` for the new code, and runs this module as a program for the old code.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections.abc import Callable, Generator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final, TypeVar, cast
+
+import msgspec
+
+from replog.apply.applier import Applier
+from replog.apply.loader import load_state_machine
+from replog.apply.replay import defer_interrupts, flush_if_large
+from replog.apply.state_access import StagedState
+from replog.errors import ReplogError, error_text
+from replog.paxos.ballot import Slot
+from replog.state_machine import Command, Migration, State, StateMachine
+from replog.storage.state.backup_file import BackupFile, Progress
+from replog.storage.state.lmdb_store import LmdbStateStore
+
+from .restore import archived_slots, load_into, segments_after, session_options
+
+LENGTH_BYTES: Final = 8
+"""The size of the length that precedes each encoded ``SlotTrace`` in the program's output."""
+
+_T = TypeVar("_T")
+
+
+class CommandTrace(msgspec.Struct, array_like=True, frozen=True):
+    """What one command or migration step did. If it failed, ``reply`` is the error text and ``writes`` is empty."""
+
+    offset: int | None
+    payload: bytes
+    is_migration_step: bool
+    reply: bytes | None
+    has_failed: bool
+    writes: list[tuple[bytes, bytes | None]]
+
+
+class SlotTrace(msgspec.Struct, array_like=True, frozen=True):
+    """The commands of one slot, and the state digest after it in hex."""
+
+    slot: Slot
+    digest: str
+    commands: list[CommandTrace]
+
+
+class _TracedMachine:
+    """Passes every call to a state machine, and records the results of commands and migration steps."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self.commands: list[CommandTrace] = []
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[StateMachine]:  # type: ignore[override]
+        """The class that error messages name."""
+        return type(self._machine)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._machine, name)
+
+    def apply(self, state: State, command: Command) -> bytes:
+        if self.commands and self.commands[-1].offset == command.offset:
+            self.commands.pop()  # the applier retries a command after a MemoryError or RecursionError
+        return self._trace(self._machine.apply, state, command, command.offset, command.payload)
+
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        return self._trace(self._machine.migrate_step, state, migration, None, migration.cursor)
+
+    def _trace(
+        self, method: Callable[[State, Any], _T], state: State, argument: object, offset: int | None, payload: bytes
+    ) -> _T:
+        is_step = offset is None
+        try:
+            reply = method(state, argument)
+        except BaseException as error:
+            self.commands.append(CommandTrace(offset, payload, is_step, error_text(error), True, []))
+            raise
+        if type(reply) is bytes or (is_step and reply is None):
+            writes = list(cast(StagedState, state).staged.items())
+            self.commands.append(CommandTrace(offset, payload, is_step, cast(bytes | None, reply), False, writes))
+        else:
+            text = f"TypeError: it returned {type(reply).__name__}, not bytes".encode()
+            self.commands.append(CommandTrace(offset, payload, is_step, text, True, []))
+        return reply
+
+
+def trace_replay(
+    backup: Path, archive: Path, machine: StateMachine, progress: Progress = lambda _done, _all: None
+) -> Generator[SlotTrace, None, None]:
+    """Apply the archived slots after the backup one by one, and yield what each did. Close the generator when done."""
+    with (
+        BackupFile(backup) as opened,
+        tempfile.TemporaryDirectory(prefix="replog-rehearse-") as folder,
+        closing(LmdbStateStore.open(Path(folder) / "state")) as store,
+    ):
+        load_into(store, opened, Path(folder), progress)
+        traced = _TracedMachine(machine)
+        applier = Applier(cast(StateMachine, traced), store, session_options(opened.facts.terms))
+        for slot, value in archived_slots(segments_after(archive, opened.facts), opened.facts, progress):
+            with defer_interrupts():
+                applier.apply(slot, value)
+            commands, traced.commands = traced.commands, []
+            yield SlotTrace(slot, applier.digest.hex(), commands)
+            flush_if_large(applier)
+
+
+def _main(descriptor: str, backup: str, archive: str, state_machine: str, path: str) -> None:
+    """Write each ``SlotTrace`` to the inherited file ``descriptor``. Modules are searched in ``path`` first."""
+    sys.path[:] = [*([os.path.abspath(path)] if path else []), *sys.path, os.getcwd()]
+    try:
+        with open(int(descriptor), "wb") as pipe:
+            for trace in trace_replay(Path(backup), Path(archive), load_state_machine(state_machine)):
+                data = msgspec.msgpack.encode(trace)
+                pipe.write(len(data).to_bytes(LENGTH_BYTES, "big") + data)
+    except ReplogError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

@@ -1,0 +1,294 @@
+"""Shows which versions the members run, finalizes an upgrade of replog, and activates a state machine version."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import anyio
+import attrs
+
+from replog.apply.versions import describe_range
+from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
+from replog.net.rpc import Answer, ask
+from replog.net.tls.credentials import Credentials, TlsChoice, read_once
+from replog.paxos.ballot import NodeId, node_name
+from replog.state_machine import VERSION_MAX
+from replog.wire.client_messages import NOT_ALLOWED, NotLeader
+from replog.wire.profile import RELEASE, WIRE_VERSION_3
+from replog.wire.status import NodeVersions
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+
+from .cluster_report import ClusterReport
+from .status_poll import look
+
+_POLL_INTERVAL_S: Final = 0.1
+_ANSWER_TIMEOUT_S: Final = 2.0
+_RECONNECT_S: Final = 3.0
+"""How long to wait for a member that is not connected to the leader, or for a leader of this release."""
+
+
+@attrs.frozen(kw_only=True)
+class MemberVersions:
+    """What one member runs and supports.
+
+    Attributes:
+        node: The member's name.
+        role: ``leader``, ``candidate``, ``follower``, ``learner`` or ``witness``; empty if the member did not answer.
+        release: The release of replog; empty if the member did not answer.
+        versions: The supported versions and those in force on this member; None if it did not answer.
+    """
+
+    node: str
+    role: str = ""
+    release: str = ""
+    versions: NodeVersions | None = None
+
+
+@attrs.frozen(kw_only=True)
+class UpgradeStatus:
+    """The versions in force in a cluster, and those that its members support.
+
+    Attributes:
+        cluster_version: The cluster version in force.
+        machine_version: The state machine version in force.
+        cluster_version_available: The newest cluster version that every member has; None if one did not answer.
+        machine_version_available: The same for the state machine. Witnesses do not count.
+        is_migrating: Whether rows are still being converted to ``machine_version``.
+        migration_steps: The number of steps of that migration that have succeeded.
+        migration_error: Why that migration is paused; empty if it is not.
+        members: One entry for each member.
+        next_steps: Advice for the operator; empty if no action is needed.
+    """
+
+    cluster_version: int
+    machine_version: int
+    cluster_version_available: int | None
+    machine_version_available: int | None
+    is_migrating: bool
+    migration_steps: int
+    migration_error: str
+    members: tuple[MemberVersions, ...]
+    next_steps: tuple[str, ...] = ()
+
+
+@attrs.frozen(kw_only=True)
+class UpgradeResult:
+    """The result of finalizing an upgrade or activating a state machine version.
+
+    Attributes:
+        cluster_version: The cluster version in force.
+        machine_version: The state machine version in force.
+        has_changed: False if the version was in force before the call, which then did nothing.
+        is_migrating: Whether rows were still being converted when the timeout ended. The migration continues.
+    """
+
+    cluster_version: int
+    machine_version: int
+    has_changed: bool
+    is_migrating: bool = False
+
+
+# --- status ---
+
+
+async def ask_upgrade_status(
+    endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice | Credentials = None
+) -> UpgradeStatus:
+    """Poll every member for its versions. Raise ``Unavailable`` if no node reports its status."""
+    report = (await look(endpoints, timeout_s=timeout_s, tls=tls)).report
+    status = upgrade_status_of(report)
+    if status is None:
+        problem = next((f"{one.address}: {one.problem}" for one in report.members if one.problem), report.summary)
+        raise Unavailable(f"no node reported its versions ({problem}).")
+    return status
+
+
+def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
+    """Summarize the versions in a cluster report. Return None if no member answered."""
+    rows = [row for row in report.members if row.belongs and row.cluster_id in ("", report.cluster_id)]
+    answered = [(row.applied_through or 0, row.versions) for row in rows if row.versions is not None]
+    if not answered:
+        return None
+    newest = max(answered, key=lambda pair: pair[0])[1]
+    members = tuple(
+        MemberVersions(node=row.node, role=row.role, release=row.version, versions=row.versions) for row in rows
+    )
+    full = [member for member in members if member.node not in report.membership.witnesses]
+    status = UpgradeStatus(
+        cluster_version=newest.cluster_version,
+        machine_version=newest.machine_version,
+        cluster_version_available=_lowest([one.versions.cluster_max if one.versions else None for one in members]),
+        machine_version_available=_lowest([one.versions.machine_max if one.versions else None for one in full]),
+        is_migrating=newest.migrating_from is not None,
+        migration_steps=newest.migration_steps,
+        migration_error=newest.migration_error,
+        members=members,
+    )
+    return attrs.evolve(status, next_steps=tuple(_next_steps(status, full)))
+
+
+def _lowest(versions: Sequence[int | None]) -> int | None:
+    return None if None in versions else min(filter(None, versions), default=None)
+
+
+def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterator[str]:
+    """Yield what the operator must do to finish an upgrade. ``full`` lists the members that are not witnesses."""
+    clusters = {one.node: one.versions.cluster_max if one.versions else 0 for one in status.members}
+    machines = {one.node: one.versions.machine_max if one.versions else 0 for one in full}
+    newest_cluster, newest_machine = max(clusters.values()), max(machines.values(), default=0)
+    if newest_cluster > status.cluster_version:
+        if lacking := [node for node, version in clusters.items() if version < newest_cluster]:
+            yield f"start {', '.join(lacking)} with the new release of replog, then run `replog upgrade finalize`."
+        elif any(one.versions and one.versions.prepared_version > status.cluster_version for one in status.members):
+            yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
+        else:
+            yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
+    if status.migration_error:
+        yield f"deploy a corrected migrate_step, then run `replog upgrade activate {status.machine_version}` again."
+    elif newest_machine > status.machine_version and not status.is_migrating:
+        activate = f"run `replog upgrade activate {newest_machine}`"
+        if lacking := [node for node, version in machines.items() if version < newest_machine]:
+            yield f"start {', '.join(lacking)} with state machine version {newest_machine}, then {activate}."
+        else:
+            yield f"when you no longer need to roll your code back, {activate}."
+
+
+def describe_machines(status: UpgradeStatus) -> str:
+    """Describe the members' state machines, such as ``app:Accounts with versions 1 to 2``; empty if none is known."""
+    groups: dict[str, list[str]] = {}
+    for member in status.members:
+        if (versions := member.versions) is not None and versions.machine:
+            text = f"{versions.machine} with {describe_range(versions.machine_min, versions.machine_max)}"
+            groups.setdefault(text, []).append(member.node)
+    if len(groups) == 1:
+        return next(iter(groups))
+    return "; ".join(f"{text} on {', '.join(nodes)}" for text, nodes in groups.items())
+
+
+# --- finalize and activate ---
+
+
+def version_checked(version: int) -> int:
+    """Return a state machine version unchanged. Raise ``TypeError`` or ``ValueError`` if it is invalid."""
+    if type(version) is not int:
+        raise TypeError(f"version must be an int, not {type(version).__name__}")
+    if not 1 <= version <= VERSION_MAX:
+        raise ValueError(f"version must be from 1 to {VERSION_MAX:,}, not {version}")
+    return version
+
+
+async def request_upgrade(
+    endpoints: Sequence[str],
+    machine_version: int,
+    *,
+    timeout_s: float,
+    tls: TlsChoice | Credentials = None,
+    cluster: bytes = b"",
+) -> UpgradeResult:
+    """Repeat an ``UpgradeRequest`` at the current leader until the version is in force and its rows are migrated.
+
+    Args:
+        machine_version: The state machine version to activate, or 0 to finalize the cluster version.
+        cluster: The expected cluster id. Empty accepts the cluster of the first node that answers.
+
+    Raises:
+        Refused: A member lacks the version or is not connected, or a step of the migration failed.
+        NotAllowed: The client lacks the admin role.
+        Unavailable: No leader could check the request in time. Nothing was changed.
+        OutcomeUnknown: The change was requested, but was not in force in time. Repeating the call is safe.
+    """
+    what = f"activate state machine version {machine_version}" if machine_version else "finalize the upgrade"
+    leader = _LeaderFinder(endpoints, read_once(tls), cluster)
+    deadline_s = anyio.current_time() + timeout_s
+    last: UpgradeAnswer | None = None
+    has_changed, resume_after, unreached_since_s = False, 0, None
+    while True:
+        answer = await leader.ask(UpgradeRequest(1, machine_version, resume_after), deadline_s)
+        state, now_s = answer and answer.state, anyio.current_time()
+        last, has_changed = answer or last, has_changed or state is UpgradeState.PROPOSED
+        if answer is not None and state is UpgradeState.DONE:
+            return _result(answer, has_changed=has_changed)
+        if answer is not None and state is UpgradeState.PAUSED:
+            if has_changed or resume_after:
+                raise Refused(answer.reason)
+            resume_after = answer.failures
+            continue
+        is_unreached = state is UpgradeState.UNREACHED or (answer is None and bool(leader.old_release))
+        unreached_since_s = (now_s if unreached_since_s is None else unreached_since_s) if is_unreached else None
+        is_given_up = unreached_since_s is not None and now_s >= min(unreached_since_s + _RECONNECT_S, deadline_s)
+        if state is UpgradeState.REFUSED or is_given_up:
+            raise Refused(f"cannot {what}: {answer.reason if answer else leader.old_release}.")
+        if now_s >= deadline_s:
+            break
+        await anyio.sleep(min(_POLL_INTERVAL_S, deadline_s - now_s))
+    if last is not None and last.state is UpgradeState.MIGRATING:
+        return _result(last, has_changed=has_changed)
+    reason = answer.reason if answer is not None else leader.problem
+    if has_changed or leader.is_doubtful:
+        raise OutcomeUnknown.of_request(
+            f"the request to {what} was sent, but had not taken effect after {timeout_s:g} s: {reason}. Repeating it "
+            "is safe."
+        )
+    raise Unavailable(f"cannot {what}: {reason}. Nothing was changed.")
+
+
+def _result(answer: UpgradeAnswer, *, has_changed: bool) -> UpgradeResult:
+    return UpgradeResult(
+        cluster_version=answer.cluster_version,
+        machine_version=answer.machine_version,
+        has_changed=has_changed,
+        is_migrating=answer.state is UpgradeState.MIGRATING,
+    )
+
+
+class _LeaderFinder:
+    """Sends a request to the known addresses in turn, until the leader answers it."""
+
+    def __init__(self, endpoints: Sequence[str], credentials: TlsChoice | Credentials, cluster: bytes) -> None:
+        self._addresses = list(endpoints)
+        self._credentials = credentials
+        self._cluster = cluster
+        self.problem = "no node answered"
+        """Why no leader answered."""
+        self.old_release = ""
+        """Names a node of the last attempt whose release does not know the request; empty if there was none."""
+        self.is_doubtful = False
+        """Whether a node may have received a request without answering it."""
+
+    async def ask(self, request: UpgradeRequest, deadline_s: float) -> UpgradeAnswer | None:
+        """Return the leader's answer, or None if no address led to it. Raises ``NotAllowed``."""
+        self.old_release = ""
+        for address in tuple(self._addresses):
+            timeout_s = min(_ANSWER_TIMEOUT_S, max(deadline_s - anyio.current_time(), _POLL_INTERVAL_S))
+            answer: Answer[UpgradeAnswer | NotLeader] = await ask(
+                address,
+                request,
+                UpgradeAnswer,
+                NotLeader,
+                timeout_s=timeout_s,
+                tls=self._credentials,
+                cluster=self._cluster,
+                wire_version=WIRE_VERSION_3,
+            )
+            if isinstance(answer.reply, UpgradeAnswer):
+                self._addresses.sort(key=lambda one: one != answer.address)
+                self._learn(answer)
+                return answer.reply
+            self._learn(answer)
+        return None
+
+    def _learn(self, answer: Answer[UpgradeAnswer | NotLeader]) -> None:
+        if answer.code == NOT_ALLOWED:
+            raise NotAllowed(f"{answer.address} refused the request: {answer.problem}")
+        self.problem = "the cluster has no leader" if answer.reply else f"{answer.address}: {answer.problem}"
+        welcome = answer.welcome
+        if welcome is None or welcome.refusal:
+            return
+        self._cluster = welcome.cluster
+        self._addresses += [address for _, address in welcome.members if address and address not in self._addresses]
+        if welcome.profile.wire_max < WIRE_VERSION_3:
+            name = node_name(NodeId(welcome.node))
+            self.old_release = f"{name} runs replog {welcome.profile.release}; upgrade it to {RELEASE} first"
+        elif answer.reply is None:
+            self.is_doubtful = True

@@ -1,0 +1,60 @@
+"""The request that finalizes an upgrade or activates a state machine version, and its reply. Both need wire version 3.
+
+The request is idempotent, and the leader keeps no state for it. The client repeats it until the reply is final. Each
+repetition checks the members again, and makes the current leader propose the next log entry if one is due.
+"""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+
+from .profile import Version
+
+
+class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=70):
+    """Asks the leader to put a version in force. Other nodes reply with ``NotLeader``.
+
+    Attributes:
+        machine_version: The state machine version to activate, or 0 for the leader's newest cluster version.
+        resume_after: Resume a paused migration if exactly this many of its steps have failed.
+    """
+
+    request: int
+    machine_version: Version = 0
+    resume_after: Version = 0
+
+
+class UpgradeState(enum.StrEnum):
+    """How far an ``UpgradeRequest`` has come."""
+
+    WAITING = "waiting"
+    """The leader cannot check the request yet, and has proposed nothing."""
+    PROPOSED = "proposed"
+    """The leader has proposed a log entry, and the version is not in force yet."""
+    MIGRATING = "migrating"
+    """The version is in force, and its rows are being migrated."""
+    PAUSED = "paused"
+    """The version is in force, and a step of its migration has failed."""
+    DONE = "done"
+    UNREACHED = "unreached"
+    """The request is refused because a member is not connected to the leader."""
+    REFUSED = "refused"
+
+
+class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=71):
+    """The leader's reply to ``UpgradeRequest``.
+
+    Attributes:
+        reason: Why the request is not done, and what to do.
+        cluster_version, machine_version: The versions in force.
+        failures: How many steps of the unfinished migration have failed.
+    """
+
+    request: int
+    state: UpgradeState
+    reason: str = ""
+    cluster_version: Version = 0
+    machine_version: Version = 0
+    failures: Version = 0

@@ -43,6 +43,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import Hello
 from replog.wire.principal import ANONYMOUS, Principal
+from replog.wire.upgrade_messages import UpgradeRequest
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, NearLink
 from tests.unit.node.stage import Member, stage
 from tests.unit.node.transport.test_transport import say_hello
@@ -66,6 +67,7 @@ def test_every_kind_of_message_has_its_role() -> None:
         NoteSafe: BACKUP,
         TransferRequest: ADMIN,
         ChangeMembersRequest: ADMIN,
+        UpgradeRequest: ADMIN,
         Ping: Role.ANYBODY,
     }
     assert expected.keys() == set(get_args(ClientMessage))

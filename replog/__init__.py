@@ -22,6 +22,7 @@ _HOMES = {
     "ChangeRefused": "errors",
     "Client": "client",
     "ClientOptions": "client",
+    "ClientView": "client.typed_calls",
     "ClusterReplaced": "errors",
     "Command": "state_machine",
     "CommandFailed": "errors",
@@ -32,7 +33,9 @@ _HOMES = {
     "DataCorrupted": "errors",
     "DecodedEntry": "client",
     "DiskRolledBack": "errors",
+    "Duplicate": "service.table",
     "EmbeddedReplica": "embedding",
+    "Index": "service.table",
     "LocalCluster": "local_cluster",
     "LogEntry": "wire.client_messages",
     "LoggedCommand": "client",
@@ -45,12 +48,16 @@ _HOMES = {
     "NotAllowed": "errors",
     "OutcomeUnknown": "errors",
     "Overloaded": "errors",
+    "Part": "service.service",
     "PermissionDenied": "errors",
     "QueryResult": "client",
     "Receipt": "client",
     "Refused": "errors",
+    "Rejected": "errors",
     "ReplicaConfig": "config",
     "ReplogError": "errors",
+    "SchemaChanged": "errors",
+    "Service": "service.service",
     "SessionExpired": "errors",
     "SetBack": "errors",
     "State": "state_machine",
@@ -59,22 +66,26 @@ _HOMES = {
     "StateView": "state_machine",
     "StorageError": "errors",
     "StorageFull": "errors",
+    "Table": "service.table",
     "Term": "embedding",
-    "Timing": "client",
     "TimerState": "state_machine",
+    "Timing": "client",
     "TlsOptions": "client",
     "Unavailable": "errors",
     "UnsupportedVersion": "errors",
     "ask_query": "client",
     "ask_status": "client",
     "ask_transfer": "client",
+    "command": "service.methods",
     "connect": "client",
     "decode_entry": "client",
     "format_directory": "storage.datadir.create",
     "get_node_status": "client",
+    "invariant": "service.methods",
     "load_config": "config",
     "local_cluster": "local_cluster",
     "open_replica": "embedding",
+    "query": "service.methods",
     "query_node": "client",
     "request_leader_transfer": "client",
     "run_replica": "embedding",
@@ -100,6 +111,7 @@ if TYPE_CHECKING:
     from .client import get_node_status as get_node_status
     from .client import query_node as query_node
     from .client import request_leader_transfer as request_leader_transfer
+    from .client.typed_calls import ClientView as ClientView
     from .config import NodeOptions as NodeOptions
     from .config import ReplicaConfig as ReplicaConfig
     from .config import load_config as load_config
@@ -122,7 +134,9 @@ if TYPE_CHECKING:
     from .errors import Overloaded as Overloaded
     from .errors import PermissionDenied as PermissionDenied
     from .errors import Refused as Refused
+    from .errors import Rejected as Rejected
     from .errors import ReplogError as ReplogError
+    from .errors import SchemaChanged as SchemaChanged
     from .errors import SessionExpired as SessionExpired
     from .errors import SetBack as SetBack
     from .errors import StateDiverged as StateDiverged
@@ -133,6 +147,14 @@ if TYPE_CHECKING:
     from .local_cluster import LocalCluster as LocalCluster
     from .local_cluster import local_cluster as local_cluster
     from .paxos.ballot import NodeId as NodeId
+    from .service.methods import command as command
+    from .service.methods import invariant as invariant
+    from .service.methods import query as query
+    from .service.service import Part as Part
+    from .service.service import Service as Service
+    from .service.table import Duplicate as Duplicate
+    from .service.table import Index as Index
+    from .service.table import Table as Table
     from .state_machine import Command as Command
     from .state_machine import Migration as Migration
     from .state_machine import State as State

@@ -23,6 +23,7 @@ from . import client as client_module
 from .client import Answer, ClientOptions, Consistency, LogEntry, Members, NodeStatus, Receipt, TlsChoice
 from .client.arguments import LEFT, not_shared, timeout_checked
 from .client.follow import FollowedLog as AsyncFollowedLog
+from .client.typed_calls import BlockingCalls
 from .errors import Unavailable
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ LEAVING_S = 5.0
 """The longest time that a closing client waits for its cancelled calls to finish."""
 
 
-class Client:
+class Client(BlockingCalls):
     """A thread-safe, blocking version of ``replog.Client``. Create it with ``replog.blocking.connect``."""
 
     __reduce__ = not_shared

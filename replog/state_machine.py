@@ -202,6 +202,7 @@ class StateMachine(abc.ABC):
     """
 
     _replog_versions: tuple[int, int] = (1, 1)
+    """The declared ``min_version`` and ``version``."""
 
     def __init_subclass__(
         cls, *, version: int | None = None, min_version: int | None = None, **arguments: object
@@ -252,6 +253,22 @@ class StateMachine(abc.ABC):
 
         Returns:
             The cursor for the next step, of at most 4,096 bytes, or None when all rows are converted.
+        """
+        return None
+
+    def check_state(self, view: StateView, description: bytes | None) -> bytes | None:
+        """Check at start that this code can use the stored state. The default checks nothing.
+
+        Args:
+            view: The read-only state.
+            description: What this method returned for the code that last ran on the state. None for a new state.
+
+        Returns:
+            A description of this code's data formats, or None. It is stored beside the state and travels with snapshots
+            and backups, but is not part of the digest.
+
+        Raises:
+            ConfigError: The code does not fit the state. The node does not start.
         """
         return None
 

@@ -34,6 +34,7 @@ from replog.storage.state.write_buffer import Generation, Window, merge_buffered
 from .fixed_stack import get_limit, set_limit
 from .limits import NUMBER_MAX
 from .timers import Timer, Timers
+from .versions import Versions, read_versions
 
 Rows = Iterator[tuple[bytes, bytes]]
 _Window = Callable[[bytes, bytes | None, int, bool], Window]
@@ -56,7 +57,7 @@ class _ClosedStore:
     def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RuntimeError("a view works inside the query that it was given to, and nowhere else")
 
-    get = window = _refuse
+    get = get_record = window = _refuse
 
 
 _CLOSED_STORE: Final[Any] = _ClosedStore()
@@ -75,6 +76,15 @@ class Reader:
         """The first error that the store raised. Any reply computed since then may be wrong."""
         self.misuse = ""
         """The first invalid call, reported by the tools that check a state machine."""
+
+    @property
+    def versions(self) -> Versions:
+        """The versions in force, which a query cannot learn from a ``Command``."""
+        try:
+            return read_versions(self._store)
+        except StorageError as error:
+            self._remember(error)
+            raise
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...

@@ -22,6 +22,7 @@ _COMMANDS = (
     (_STARTING, "join", "cluster.join:join", "Add a node to a running cluster."),
     (_STARTING, "rejoin", "cluster.join:rejoin", "Re-add a node whose log is corrupt or rolled back."),
     (_STARTING, "serve", "node.serve:serve", "Run one replica until SIGTERM or Ctrl-C."),
+    (_USING, "call", "data.call:call", "Call a method of a typed service."),
     (_USING, "submit", "data.submit:submit", "Submit commands to the state machine."),
     (_USING, "query", "data.query:query", "Query the state machine."),
     (_WATCHING, "status", "cluster.status:status", "Show the health of the cluster and its nodes."),

@@ -56,6 +56,7 @@ from .follow import FollowedLog, Follower
 from .io_loop import IoLoop
 from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
+from .typed_calls import AsyncCalls
 from .waiters import Loop, ParkedCall, current_loop
 
 Consistency = Literal["linearizable", "stale"]
@@ -67,7 +68,7 @@ _PROBE_TIMEOUT_S = 0.5
 _ACCEPTED = ("", Code.NOTHING_TO_DO.value)
 
 
-class Client:
+class Client(AsyncCalls):
     """An async client of a replog cluster. Create it with ``connect``.
 
     Any number of tasks may call its methods concurrently, but only from the event loop that created it. Every method

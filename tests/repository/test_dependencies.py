@@ -20,7 +20,7 @@ ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
 @pytest.mark.parametrize(
     ("folder", "requirements"),
     [
-        ("replog", CORE + EXTRAS["otel"] + EXTRAS["tls"]),
+        ("replog", CORE + EXTRAS["otel"] + EXTRAS["pytest"] + EXTRAS["tls"]),
         ("shop_sm", CORE + EXTRAS["web"]),
         ("examples", CORE),
         ("bench", CORE + GROUPS["bench"]),

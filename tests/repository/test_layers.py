@@ -17,13 +17,14 @@ LAYERS = (
     ("storage",),
     ("apply",),
     ("wire",),
-    ("net", "cli_kit"),
+    ("net", "cli_kit", "service"),
     ("client", "node", "pki"),
+    ("testing",),
     ("backup", "config", "joining", "sim"),
     ("embedding",),
     ("blocking",),
     ("local_cluster",),
-    ("cli",),
+    ("cli", "pytest_plugin"),
     ("__main__",),
 )
 """The children of ``replog``, lowest first. Each imports only itself and earlier layers."""
@@ -52,6 +53,7 @@ INNER_LAYERS = {
 PUBLIC = {
     "replog", "replog.blocking", "replog.cli_kit", "replog.client", "replog.config", "replog.errors",
     "replog.local_cluster", "replog.ports", "replog.command_start", "replog.sim", "replog.state_machine",
+    "replog.testing",
 }  # fmt: skip
 """The modules that a program built on the library may import."""
 

@@ -10,7 +10,7 @@ import pytest
 from .imports import ROOT, files
 
 PACKAGES = ("replog", "shop_sm", "bench", "examples")
-DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_make"}
+DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_make"}
 """Public despite the underscore: ``os._exit`` and the methods of named tuples."""
 LOOKUPS = {"getattr", "setattr", "hasattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
 

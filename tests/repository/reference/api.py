@@ -20,6 +20,7 @@ from .settings import SECTIONS
 
 TOPICS = {
     "State machines": ("replog.state_machine",),
+    "Typed services": ("replog.service",),
     "Clients": ("replog.client", "replog.wire"),
     "Replicas": ("replog.embedding", "replog.config", "replog.node", "replog.storage", "replog.net"),
     "Local clusters": ("replog.local_cluster",),

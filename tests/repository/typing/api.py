@@ -135,3 +135,37 @@ def advice(error: replog.ReplogError) -> str:
         ):
             return f"{replog.__version__}, exit code {error.exit_code}, {len(error.results)} results"
     return ""
+
+
+class Stock(replog.Part):
+    counts = replog.Table[str, int]()
+    by_count: replog.Index[str, int, int] = counts.index(lambda count: count, unique=True)
+
+
+class Warehouse(replog.Service):
+    stock = Stock()
+
+    @replog.command
+    def add(self, name: str) -> None:
+        try:
+            self.stock.counts[name] = 1
+        except replog.Duplicate:
+            raise replog.Rejected(name) from None
+
+    @replog.query
+    def count(self, name: str) -> int:
+        return self.stock.counts[name]
+
+    @replog.invariant
+    def has_no_zero(self) -> bool:
+        return all(self.stock.counts.values())
+
+
+async def typed_calls(view: replog.ClientView) -> type[replog.ConfigError]:
+    assert_type(await view.call(Warehouse.count, "a"), int)
+    return replog.SchemaChanged
+
+
+def step(state: replog.TimerState, migration: replog.Migration) -> type[replog.ConfigError]:
+    state.schedule(b"next", migration.time_ms, migration.cursor)
+    return replog.UnsupportedVersion

@@ -1,0 +1,107 @@
+"""``call`` and ``with_options``: typed calls of a service's methods, built on ``submit`` and ``query``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
+
+from replog.service.lookup import method_of
+
+from .arguments import timeout_checked
+
+if TYPE_CHECKING:
+    from replog.service.service import Service
+
+_S = TypeVar("_S", bound="Service")
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+
+class AsyncCalls:
+    """Adds ``call`` to a class that has async ``submit`` and ``query`` methods."""
+
+    @overload
+    async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    @overload
+    async def call(self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    async def call(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a command or query of a ``Service``, and return its result.
+
+        A command takes effect once, as with ``submit``. A query is linearizable. Use ``with_options`` for another
+        timeout or consistency.
+
+        Args:
+            method: The method, as in ``Flags.set``, or ``App.locks.release`` for a method of a part.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+
+        Raises:
+            TypeError: The method is not a command or query, or the arguments do not fit it. Nothing was sent.
+            Rejected: The method raised this exception. A command's writes were rolled back.
+            CommandFailed: The method raised another exception, or the cluster does not have it.
+            ReplogError: See ``Client.submit`` and ``Client.query``.
+        """
+        codec = method_of(method)
+        request = codec.encode_call(args, kwargs)
+        return codec.decode_reply((await self.submit(request)).reply if codec.is_command else await self.query(request))
+
+    def with_options(
+        self,
+        *,
+        timeout: float | None = None,
+        consistency: Literal["linearizable", "stale"] | None = None,
+        min_slot: int | None = None,
+    ) -> ClientView:
+        """Return a view of this client whose ``call`` uses these options. A view is cheap and needs no closing.
+
+        Args:
+            timeout: Seconds to wait for each call.
+            consistency: ``"linearizable"`` or ``"stale"``, for queries. See ``Client.query``.
+            min_slot: A query waits until the answering node has applied this slot.
+        """
+        return ClientView(self, timeout, consistency, min_slot)
+
+
+class BlockingCalls:
+    """Adds ``call`` to a class that has blocking ``submit`` and ``query`` methods."""
+
+    @overload
+    def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    @overload
+    def call(self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
+    def call(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a command or query of a ``Service``, and return its result. See ``replog.Client.call``."""
+        codec = method_of(method)
+        request = codec.encode_call(args, kwargs)
+        return codec.decode_reply(self.submit(request).reply if codec.is_command else self.query(request))
+
+    def with_options(
+        self,
+        *,
+        timeout: float | None = None,
+        consistency: Literal["linearizable", "stale"] | None = None,
+        min_slot: int | None = None,
+    ) -> BlockingClientView:
+        """Return a view of this client whose ``call`` uses these options. See ``replog.Client.with_options``."""
+        return BlockingClientView(self, timeout, consistency, min_slot)
+
+
+class _View:
+    """The ``submit`` and ``query`` of a client or of another view, with options filled in."""
+
+    def __init__(self, client: Any, timeout: float | None, consistency: str | None, min_slot: int | None) -> None:
+        if consistency not in (None, "linearizable", "stale"):
+            raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r:.100}")
+        common = {} if timeout is None else {"timeout": timeout_checked(timeout)}
+        reading = {"consistency": consistency, "min_slot": min_slot}
+        self.submit = partial(client.submit, **common)
+        self.query = partial(client.query, **common, **{name: one for name, one in reading.items() if one is not None})
+
+
+class ClientView(_View, AsyncCalls):
+    """An async client with its own timeout and consistency. ``Client.with_options`` creates it."""
+
+
+class BlockingClientView(_View, BlockingCalls):
+    """A blocking client with its own timeout and consistency. ``blocking.Client.with_options`` creates it."""

@@ -1,0 +1,276 @@
+"""Derives shapes from type annotations, and rejects the annotations that cannot be stored."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import inspect
+import types
+import typing
+import weakref
+from collections import ChainMap, abc
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+import attrs
+import msgspec
+
+from . import shapes
+from .shapes import ANY, NONE, SCALARS, Field, Mismatch, Record, Shape
+
+_SUPPORTED: Final = (
+    "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, an Enum, a Literal, an attrs "
+    "class, a dataclass, a msgspec struct, a NamedTuple, a TypedDict, or a list, tuple, set, dict or union of these"
+)
+_COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
+    list: (list, list),
+    set: (set, (set, frozenset)),
+    frozenset: (frozenset, (set, frozenset)),
+    abc.Set: (frozenset, abc.Set),
+    abc.MutableSet: (set, abc.Set),
+    abc.Sequence: (list, abc.Sequence),
+    abc.MutableSequence: (list, abc.Sequence),
+    abc.Collection: (list, abc.Collection),
+    abc.Iterable: (list, abc.Iterable),
+}
+"""For each annotation, the class that decoding returns and the classes that encoding accepts."""
+_ABSENT: Final[Any] = object()
+
+known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
+"""The latest record or enum class of each name that an annotation has used."""
+
+
+class Unresolved(TypeError):
+    """An annotation names something that is not defined, or not yet."""
+
+
+class Resolver:
+    """Compiles the annotations of one service or part.
+
+    Args:
+        scope: The names that were visible where the class was defined, for annotations that are strings.
+        variables: The type that each type variable stands for, with its resolver.
+        is_strict: Whether records reject unknown fields when they are decoded.
+    """
+
+    def __init__(
+        self,
+        scope: Mapping[str, Any],
+        variables: Mapping[Any, tuple[Any, Resolver]] | None = None,
+        *,
+        is_strict: bool = False,
+    ) -> None:
+        self._scope, self._variables, self._is_strict = scope, variables or {}, is_strict
+        self._records: dict[Any, Record] = {}
+
+    def strict(self) -> Resolver:
+        return Resolver(self._scope, self._variables, is_strict=True)
+
+    def binding(self, variables: Mapping[Any, Any], outer: Resolver | None = None) -> Resolver:
+        """Return a resolver in which type variables stand for the given types, which ``outer`` or this one resolves."""
+        resolver = Resolver(self._scope, {name: (hint, outer or self) for name, hint in variables.items()})
+        resolver._is_strict, resolver._records = self._is_strict, self._records
+        return resolver
+
+    def names_seen_by(self, function: Any) -> Mapping[str, Any]:
+        """Return the names that a method's body can refer to."""
+        return ChainMap(self._scope, inspect.unwrap(function).__globals__)  # type: ignore[arg-type]
+
+    def hints(self, owner: Any, where: str) -> dict[str, Any]:
+        """Return the evaluated annotations of a class or function."""
+        own = {name: value for name, value in vars(owner).items() if isinstance(value, type)}
+        own |= {parameter.__name__: parameter for parameter in getattr(owner, "__type_params__", ())}
+        own |= {owner.__name__: owner} if isinstance(owner, type) else {}
+        # The scope must not hide the globals of another module.
+        is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
+        for names in (*([own] if is_foreign else []), {**self._scope, **own}):
+            try:
+                return typing.get_type_hints(owner, localns=names)
+            except NameError as error:
+                missing = error
+        raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING")
+
+    def evaluate(self, hint: Any, where: str) -> Any:
+        """Evaluate an annotation that is a string."""
+        try:
+            return eval(getattr(hint, "__forward_arg__", hint), dict(self._scope))
+        except NameError as error:
+            raise Unresolved(f"{where}: {error}; define or import it at run time, not under TYPE_CHECKING") from None
+
+    def shape(self, hint: Any, where: str) -> Shape:
+        """Compile an annotation. ``where`` names its field, for errors.
+
+        Raises:
+            TypeError: The annotation is not supported.
+        """
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if hint is None or hint is typing.NoReturn or hint is typing.Never:
+            return NONE
+        if hint is Any:
+            return ANY
+        if isinstance(hint, (str, typing.ForwardRef)):
+            return self.shape(self.evaluate(hint, where), where)
+        if isinstance(hint, TypeVar) and hint in self._variables:
+            value, resolver = self._variables[hint]
+            return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
+        if isinstance(hint, typing.NewType):
+            return self.shape(hint.__supertype__, where)
+        if type(origin).__name__ == "TypeAliasType":
+            inner = self.binding(dict(zip(origin.__type_params__, arguments, strict=True))) if arguments else self
+            return inner.shape(origin.__value__, where)
+        if origin in (typing.Annotated, typing.Final) and arguments:
+            return self.shape(arguments[0], where)
+        if origin is typing.Literal:
+            return shapes.Choice(f"Literal[{', '.join(sorted(map(_literal_text, arguments)))}]", arguments)
+        if origin in (typing.Union, types.UnionType):
+            return _union([self.shape(member, where) for member in arguments], where)
+        if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
+            return shape
+        raise TypeError(f"{where} has the unsupported type {inspect.formatannotation(hint)}; use {_SUPPORTED}")
+
+    def _class_shape(self, cls: type, arguments: tuple[Any, ...], hint: Any, where: str) -> Shape | None:
+        if cls in SCALARS:
+            return SCALARS[cls]
+        if issubclass(cls, enum.Enum):
+            known_classes[cls.__name__] = cls
+            kind = shapes.Bits if issubclass(cls, enum.Flag) else shapes.Choice
+            return kind(cls.__name__, cls)
+        if cls is tuple and hint is not tuple and arguments[-1:] != (...,):
+            return shapes.Fixed([self.shape(argument, where) for argument in arguments])
+        if cls is tuple or cls in _COLLECTIONS:
+            made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
+            return shapes.Items(made, self.shape(arguments[0] if arguments else Any, where), accepted)
+        if cls in (dict, abc.Mapping, abc.MutableMapping):
+            return shapes.Pairs(*(self.shape(argument, where) for argument in arguments or (Any, Any)))
+        return self._record(cls, arguments, where) if is_record(cls) or typing.is_typeddict(cls) else None
+
+    def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
+        key: tuple[Any, ...] = (cls, *(self.shape(argument, where).name for argument in arguments))
+        if key in self._records:
+            return self._records[key]
+        is_dict = typing.is_typeddict(cls)
+        record = self._records[key] = shapes.Keyed(cls.__name__) if is_dict else Record(cls, is_frozen=_is_frozen(cls))
+        record.name += f"[{', '.join(key[1:])}]" if arguments else ""
+        try:
+            hints, inner = self.hints(cls, where), self.binding(type_variables(cls, arguments))
+            fields = []
+            for name, alias, hint, is_required, default in _declared(cls, hints):
+                place = f"{where}: the field {cls.__name__}.{name}"
+                if hint is _ABSENT:
+                    raise TypeError(f"{place} needs a type annotation")
+                shape = inner.shape(hint, place)
+                packed = packed_default(shape, default)
+                fields.append(Field(name, alias, shape, is_required if is_dict else packed is None, packed))
+            record.define(fields, is_strict=self._is_strict)
+        except BaseException:
+            self._records.clear()  # other records may refer to this incomplete one
+            raise
+        known_classes[cls.__name__] = cls
+        return record
+
+
+def type_variables(cls: type, arguments: tuple[Any, ...]) -> dict[Any, Any]:
+    """Return the types that the type variables of ``cls[arguments]`` and of its base classes stand for."""
+    parameters = getattr(cls, "__parameters__", ())
+    arguments = arguments or tuple(_default_of(parameter) for parameter in parameters)
+    found = dict(zip(parameters, arguments, strict=False))
+    for base in vars(cls).get("__orig_bases__", cls.__bases__):
+        origin = typing.get_origin(base) or base
+        if isinstance(origin, type) and origin is not typing.Generic:
+            passed = tuple(found.get(one, one) if isinstance(one, TypeVar) else one for one in typing.get_args(base))
+            found = type_variables(origin, passed) | found
+    return found
+
+
+def _default_of(parameter: Any) -> Any:
+    return parameter.__default__ if getattr(parameter, "has_default", bool)() else Any
+
+
+def _literal_text(value: object) -> str:
+    return f"{type(value).__name__}.{value.name}" if isinstance(value, enum.Enum) else ascii(value)
+
+
+def _union(members: list[Shape], where: str) -> Shape:
+    flat: dict[str, Shape] = {}
+    for member in members:  # a type variable or alias can itself be a union
+        if isinstance(member, (shapes.Nullable, shapes.Union)):
+            members += [*member.parts, *([NONE] if isinstance(member, shapes.Nullable) else [])]
+        elif flat.setdefault(member.name, member).classes != member.classes:
+            raise TypeError(f"{where} is a union of two classes named {member.name}; rename one")
+    others = [member for member in flat.values() if member is not NONE]
+    inner = others[0] if len(others) == 1 else shapes.Union(others)
+    return shapes.Nullable(inner) if NONE.name in flat else inner
+
+
+def is_record(cls: type) -> bool:
+    """Return whether ``cls`` is an attrs class, a dataclass, a msgspec struct or a named tuple."""
+    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
+    return is_named_tuple or attrs.has(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
+
+
+def _is_frozen(cls: Any) -> bool:
+    if attrs.has(cls):
+        return attrs.inspect(cls).is_frozen
+    if dataclasses.is_dataclass(cls):
+        return bool(cls.__dataclass_params__.frozen)  # type: ignore[union-attr]
+    return issubclass(cls, tuple) or cls.__struct_config__.frozen
+
+
+class _Declared(NamedTuple):
+    name: str
+    alias: str
+    hint: Any
+    is_required: bool
+    default: Any
+    """The default if it is a constant, otherwise ``_ABSENT``."""
+
+
+def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
+    """Yield the fields that the constructor of a record class takes. It computes the others again."""
+
+    def declared(name: str, default: Any, factory: Any, missing: Any) -> _Declared:
+        constant = _constant(factory) if factory is not missing else _ABSENT if default is missing else default
+        return _Declared(name, name, hints.get(name, _ABSENT), default is missing and factory is missing, constant)
+
+    if typing.is_typeddict(cls):
+        yield from (_Declared(name, name, hint, name in cls.__required_keys__, _ABSENT) for name, hint in hints.items())
+    elif attrs.has(cls):
+        for a in filter(lambda a: a.init, attrs.fields(cls)):
+            factory = getattr(a.default, "factory", attrs.NOTHING)
+            found = declared(a.name, a.default, factory, attrs.NOTHING)
+            yield found._replace(alias=a.alias, hint=hints.get(a.name, a.type or _ABSENT))
+    elif dataclasses.is_dataclass(cls):
+        yield from (
+            declared(f.name, f.default, f.default_factory, dataclasses.MISSING)
+            for f in dataclasses.fields(cls)
+            if f.init
+        )
+    elif issubclass(cls, tuple):
+        yield from (declared(name, cls._field_defaults.get(name, _ABSENT), _ABSENT, _ABSENT) for name in cls._fields)
+    else:
+        names, defaults = cls.__struct_fields__, cls.__struct_defaults__
+        for name, default in zip(names, (msgspec.NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True):
+            yield declared(name, default, getattr(default, "factory", msgspec.NODEFAULT), msgspec.NODEFAULT)
+
+
+def _constant(factory: Callable[[], Any]) -> Any:
+    """Return the result of a default factory that cannot depend on a clock or on chance, otherwise ``_ABSENT``.
+
+    A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
+    """
+    if isinstance(factory, type) and is_record(factory):
+        is_constant = all(field.default is not _ABSENT for field in _declared(factory, {}))
+    elif isinstance(factory, types.FunctionType):
+        code = factory.__code__
+        is_constant = not (code.co_names or code.co_freevars or code.co_argcount)
+    else:
+        is_constant = (getattr(factory, "__origin__", factory)) in (list, dict, tuple, set, frozenset, *SCALARS)
+    return factory() if is_constant else _ABSENT
+
+
+def packed_default(shape: Shape, default: Any) -> bytes | None:
+    """Return the encoding of a default value, or None if it does not fit the shape."""
+    try:
+        return shapes.pack(shape.unstructure(default))
+    except Mismatch:
+        return None

@@ -1,0 +1,41 @@
+"""The command or query that is running. Tables and timers find the replicated state through it."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, Final
+
+
+class Frame:
+    """One run of a command, query, invariant or migration step.
+
+    Attributes:
+        layout: The ``Layout`` of the class that is running.
+        state: The ``TimerState`` of a command, or the ``StateView`` of a query.
+        version: The active version of the service.
+        time_ms: Log time, or None in a query.
+        loans: The mutable rows that the command has read and not written since, by stored key.
+    """
+
+    __slots__ = ("layout", "loans", "state", "time_ms", "version")
+
+    def __init__(self, layout: Any, state: Any, version: int, time_ms: int | None) -> None:
+        self.layout = layout
+        self.state = state
+        self.version = version
+        self.time_ms = time_ms
+        self.loans: dict[bytes, list[tuple[Any, Any, bytes]]] = {}
+
+
+running: Final[ContextVar[Frame]] = ContextVar("replog.service")
+
+
+def current_frame(what: str) -> Frame:
+    """Return the running frame. ``what`` names the thing that needs it, for the error."""
+    try:
+        return running.get()
+    except LookupError:
+        raise RuntimeError(
+            f"{what} is available only inside a command or query; call one with client.call(Service.method, ...), or "
+            "in a test with replog.testing.Sandbox"
+        ) from None

@@ -1,0 +1,150 @@
+"""An order-preserving encoding of keys: the bytes sort as the Python values do.
+
+Each value is a tag byte followed by its content, and no encoding is a prefix of another. A tuple is therefore the
+concatenation of its items, and an index entry that of the indexed value and the row's key. The approach is that of
+FoundationDB's tuple layer. Values that are equal in Python, such as ``1`` and ``Decimal("1.0")``, have one encoding.
+None sorts first. This is a stored format: no release may change it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+from . import shapes
+from .shapes import Shape
+
+_END, _NONE, _BYTES, _STR, _TUPLE, _UUID, _DATE, _NAIVE, _AWARE, _DURATION = (bytes([tag]) for tag in range(10))
+_LOWEST, _NEGATIVE, _ZERO, _POSITIVE, _HIGHEST = (bytes([tag]) for tag in range(16, 21))
+_TERMINATOR: Final = b"\x00\x00"
+_ESCAPED_ZERO: Final = b"\x00\xff"
+_INVERTED: Final = bytes(range(255, -1, -1))
+_EXPONENT_BIAS: Final = 2**15
+_MICROSECOND: Final = timedelta(microseconds=1)
+_EPOCHS: Final = {_NAIVE: datetime(1970, 1, 1), _AWARE: datetime(1970, 1, 1, tzinfo=UTC)}
+_SUPPORTED: Final = "str, bytes, a number, UUID, datetime, date, timedelta, an Enum, None, or a tuple of these"
+
+
+def encode(value: Any) -> bytes:
+    """Encode a key, or a value of an index.
+
+    Raises:
+        TypeError: Values of this type have no order-preserving encoding.
+        ValueError: The value is a NaN.
+    """
+    if isinstance(value, str):
+        return _STR + value.encode().replace(b"\x00", _ESCAPED_ZERO) + _TERMINATOR
+    if isinstance(value, (int, float, Decimal)):
+        return _number(value)
+    if isinstance(value, tuple):
+        return _TUPLE + b"".join(map(encode, value)) + _END
+    if isinstance(value, bytes):
+        return _BYTES + value.replace(b"\x00", _ESCAPED_ZERO) + _TERMINATOR
+    if value is None:
+        return _NONE
+    if isinstance(value, UUID):
+        return _UUID + value.bytes
+    if isinstance(value, datetime):
+        tag = _NAIVE if value.utcoffset() is None else _AWARE
+        return tag + _number((value - _EPOCHS[tag]) // _MICROSECOND)
+    if isinstance(value, date):
+        return _DATE + _number(value.toordinal())
+    if isinstance(value, timedelta):
+        return _DURATION + _number(value // _MICROSECOND)
+    if isinstance(value, enum.Enum):
+        return encode(value.value)
+    raise TypeError(f"a key or indexed value must be {_SUPPORTED}, not {type(value).__name__}")
+
+
+def encode_prefix(value: Any) -> bytes:
+    """Return the bytes that start the encoding of every string, bytes or tuple that starts with ``value``."""
+    if not isinstance(value, (str, bytes, tuple)):
+        raise TypeError(f"a prefix must be a str, bytes or a tuple, not {type(value).__name__}")
+    return encode(value)[: -len(_END if isinstance(value, tuple) else _TERMINATOR)]
+
+
+def _number(value: int | float | Decimal) -> bytes:
+    """Encode a number as its sign, its decimal exponent and its significant digits. Negative numbers are inverted."""
+    if isinstance(value, int) or (isinstance(value, float) and value.is_integer()):
+        digits = b"%d" % abs(value)
+        exponent = len(digits) - 1
+    else:
+        exact = value if isinstance(value, Decimal) else Decimal(float.__repr__(value))
+        if exact.is_nan():
+            raise ValueError("a key or indexed value must not be NaN, which has no order")
+        if exact.is_infinite():
+            return _LOWEST if exact.is_signed() else _HIGHEST
+        digits, exponent = bytes(48 + digit for digit in exact.as_tuple().digits), exact.adjusted()
+    if not value:
+        return _ZERO
+    if abs(exponent) >= _EXPONENT_BIAS:
+        raise ValueError(f"the exponent of a key or indexed value must be below {_EXPONENT_BIAS:,}")
+    content = (exponent + _EXPONENT_BIAS).to_bytes(2) + digits.rstrip(b"0") + _END
+    return _POSITIVE + content if value > 0 else _NEGATIVE + content.translate(_INVERTED)
+
+
+def decode(data: bytes) -> Any:
+    """Decode a key. A number becomes an ``int`` if it is whole and a ``Decimal`` otherwise."""
+    return _decode_at(data, 0)[0]
+
+
+def _decode_at(data: bytes, at: int) -> tuple[Any, int]:
+    """Return the value that starts at position ``at``, and the position after it."""
+    tag, at = data[at : at + 1], at + 1
+    if tag in (_STR, _BYTES):
+        end = data.index(_TERMINATOR, at)
+        content = data[at:end].replace(_ESCAPED_ZERO, b"\x00")
+        return content.decode() if tag == _STR else content, end + len(_TERMINATOR)
+    if tag in (_POSITIVE, _NEGATIVE):
+        content = data[at:] if tag == _POSITIVE else data[at:].translate(_INVERTED)
+        digits = content[2 : content.index(_END, 2)]
+        scale = int.from_bytes(content[:2]) - _EXPONENT_BIAS + 1 - len(digits)
+        signed = int(digits) if tag == _POSITIVE else -int(digits)
+        return signed * 10**scale if scale >= 0 else Decimal(f"{signed}E{scale}"), at + len(digits) + 3
+    if tag == _TUPLE:
+        items = []
+        while data[at : at + 1] != _END:
+            item, at = _decode_at(data, at)
+            items.append(item)
+        return tuple(items), at + 1
+    if tag == _UUID:
+        return UUID(bytes=data[at : at + 16]), at + 16
+    if tag in (_DATE, _NAIVE, _AWARE, _DURATION):
+        count, at = _decode_at(data, at)
+        if tag == _DATE:
+            return date.fromordinal(count), at
+        return count * _MICROSECOND if tag == _DURATION else _EPOCHS[tag] + count * _MICROSECOND, at
+    constants = {_NONE: None, _ZERO: 0, _LOWEST: Decimal("-Infinity"), _HIGHEST: Decimal("Infinity")}
+    if tag not in constants:
+        raise ValueError(f"malformed key {data!r:.100}")
+    return constants[tag], at
+
+
+def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
+    """Return a function that gives a decoded key its declared type, such as an enum or a named tuple.
+
+    Raises:
+        TypeError: The shape cannot be a key.
+    """
+    if isinstance(shape, shapes.Nullable):
+        inner = restorer(shape.parts[0], where)
+        return lambda value: None if value is None else inner(value)
+    cls: Any = shape.classes[0] if shape.classes else object
+    if isinstance(shape, shapes.Bits) or cls in (bool, float, Decimal):
+        return cls  # type: ignore[no-any-return]
+    if isinstance(shape, shapes.Choice):
+        by_encoding = {encode(value): value for value in shape.values}
+        return lambda value: by_encoding[encode(value)]
+    if cls in (str, bytes, int, UUID, datetime, date, timedelta):
+        return lambda value: value
+    if not issubclass(cls, tuple):
+        raise TypeError(f"{where} has the unsupported type {shape.name}; use {_SUPPORTED}")
+    parts = [restorer(part, where) for part in shape.parts]
+    if isinstance(shape, shapes.Items):
+        return lambda value: tuple(map(parts[0], value))
+    make = getattr(cls, "_make", tuple)
+    return lambda value: make(part(item) for part, item in zip(parts, value, strict=True))

@@ -1,0 +1,238 @@
+"""``Layout`` collects the tables, indexes, methods and invariants of a service class, including those of its parts."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import sys
+import typing
+from collections import ChainMap
+from collections.abc import Callable, Mapping, Sequence
+from itertools import pairwise
+from typing import Any, Final
+
+from .annotations import Resolver, type_variables
+from .context import Frame
+from .lookup import METHOD_ATTRIBUTE
+from .methods import MARKER_ATTRIBUTE, Marker, Method
+from .table import Index, Table
+
+_RESERVED: Final = frozenset({"apply", "query", "violations", "migrate_step", "check_state", "now", "version"})
+_CLASS_CREATION: Final = frozenset({"scope_of", "__init_subclass__", "__new__", "new_class"})
+"""The functions that can be on the stack above a class statement."""
+
+
+class Attachable:
+    """The base of ``Part``. A part becomes immutable when a service attaches it."""
+
+    _replog_path = ""
+    _replog_methods: Mapping[Any, Method] = {}
+
+
+def scope_of(cls: type) -> Mapping[str, Any]:
+    """Return the names that are visible where ``cls`` is being defined. Call this from ``__init_subclass__``."""
+    frame: Any = inspect.currentframe()
+    while frame.f_back is not None and frame.f_code.co_name in _CLASS_CREATION:
+        frame = frame.f_back
+    nested = {name: value for name, value in vars(cls).items() if isinstance(value, type)}
+    local = {} if frame.f_locals is frame.f_globals else dict(frame.f_locals)
+    parameters = {parameter.__name__: parameter for parameter in getattr(cls, "__type_params__", ())}
+    return ChainMap(nested, parameters, local, frame.f_globals)
+
+
+def _resolver(owner: type) -> Resolver:
+    """Return a resolver for the members that ``owner`` defines. A plain mixin class has only its module's names."""
+    return Resolver(vars(owner).get("_replog_scope") or getattr(sys.modules.get(owner.__module__), "__dict__", {}))
+
+
+def _members(cls: type) -> dict[str, list[tuple[type, Any]]]:
+    """Return each attribute's definitions with their classes, the one in effect first."""
+    found: dict[str, list[tuple[type, Any]]] = {}
+    for owner in reversed(cls.__mro__):
+        for name, value in vars(owner).items():
+            found.setdefault(name, []).insert(0, (owner, value))
+    return found
+
+
+def _markers(definitions: Sequence[tuple[type, Any]]) -> list[tuple[type, Any, Marker]]:
+    """Return the definitions of a decorated method. An override without a decorator inherits it."""
+    marked: list[tuple[type, Any, Marker]] = []
+    for owner, value in reversed(definitions):
+        if not inspect.isfunction(value):
+            if hasattr(getattr(value, "__func__", None), MARKER_ATTRIBUTE):
+                raise TypeError(
+                    f"{value.__func__.__qualname__} must be an ordinary method, not static or a classmethod"
+                )
+            marked = []
+        elif marker := vars(value).get(MARKER_ATTRIBUTE) or (marked[0][2] if marked else None):
+            marked.insert(0, (owner, value, marker))
+    return marked
+
+
+class Layout:
+    """The members of one service class, by the names under which they are stored and called.
+
+    Attributes:
+        oldest, version: The range of versions that the class declares.
+        previous: The layout that runs while an older version is active, or None.
+        drops: The tables of ``previous`` whose rows the migration deletes.
+    """
+
+    def __init__(self, cls: type, versions: tuple[int, int], previous: Layout | None, drops: Sequence[str]) -> None:
+        self.cls, (self.oldest, self.version), self.previous, self.drops = cls, versions, previous, drops
+        self.tables: dict[str, Table[Any, Any]] = {}
+        self.indexes: list[Index[Any, Any, Any]] = []
+        self.methods: dict[str, Method] = {}
+        self.invariants: list[tuple[str, Callable[[Any], Any], Attachable | None]] = []
+        """Each invariant's name and function, and its part if it belongs to one."""
+        self._collect(cls, None, _resolver)
+        self._by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
+        for name, table in self.tables.items():
+            if previous is not None and previous.tables.get(name, table) is not table:
+                table._inherit_migrations(previous.tables[name])
+        self._check_versions()
+
+    def _collect(self, cls: type, part: Attachable | None, resolver_of: Callable[[type], Resolver]) -> None:
+        """Add the members of the service class ``cls``, or those of ``part`` if it is given."""
+        path = "" if part is None else part._replog_path
+        for name, definitions in _members(cls).items():
+            owner, value = definitions[0]
+            if isinstance(value, (Table, Index, Attachable)):
+                value = value if part is None else _own_copy(part, name, value)
+                self._add_attribute(path + name, value, resolver_of(owner), inspect.get_annotations(owner).get(name))
+            elif marked := _markers(definitions):
+                self._add_method(path + name, marked, part, resolver_of)
+            else:
+                continue
+            if name in _RESERVED:
+                raise TypeError(f"{cls.__name__}.{name} has a name that replog.Service uses; choose another")
+
+    def _add_attribute(self, name: str, value: Any, resolver: Resolver, annotation: Any) -> None:
+        if isinstance(value, Table):
+            if not value._prefix:
+                path, dot, own_name = name.rpartition(".")
+                value._attach(path + dot + (value.name or own_name), resolver, annotation)
+            if self.tables.setdefault(value.name, value) is not value:
+                raise TypeError(f"{self.cls.__name__} has two tables named {value.name}")
+        elif isinstance(value, Index):
+            if value._table.name not in self.tables:
+                raise TypeError(f"the table of the index {name} must be an attribute of the same class, declared first")
+            if not value._prefix:
+                value._attach(name)
+            self.indexes.append(value)
+        else:
+            if value._replog_path not in ("", f"{name}."):
+                raise TypeError(f"{self.cls.__name__}.{name} is already the part {value._replog_path[:-1]}")
+            declared = vars(value).get("__orig_class__", annotation)
+            arguments = typing.get_args(resolver.evaluate(declared, name) if type(declared) is str else declared)
+            vars(value).setdefault("_replog_methods", {})
+            vars(value)["_replog_path"] = f"{name}."
+            variables = type_variables(type(value), arguments)
+            self._collect(type(value), value, lambda owner: _resolver(owner).binding(variables, resolver))
+
+    def _add_method(
+        self,
+        name: str,
+        marked: Sequence[tuple[type, Any, Marker]],
+        part: Attachable | None,
+        resolver_of: Callable[[type], Resolver],
+    ) -> None:
+        if marked[0][2].kind == "invariant":
+            self.invariants.append((name, marked[0][1], part))
+            return
+        chain = [Method(name, function, marker, resolver_of(owner), part) for owner, function, marker in marked]
+        for method, earlier in pairwise(chain):
+            method.earlier = earlier
+        self.methods[name] = chain[0]
+        # The clients and timers find a method's codec through the function, or through the part of a bound method.
+        if part is None:
+            vars(chain[0].function)[METHOD_ATTRIBUTE] = chain[0]
+        else:
+            vars(part)["_replog_methods"][chain[0].function] = chain[0]
+
+    def _check_versions(self) -> None:
+        """Reject declarations that contradict the class's versions."""
+        name, previous = self.cls.__name__, self.previous
+        if previous is not None and previous.version >= self.version:
+            raise TypeError(f"{name} must have a higher version than its previous class, which has {previous.version}")
+        first_served = self.oldest if previous is None else max(self.oldest, previous.version + 1)
+        needs = [(method.name, method.since) for method in self.methods.values()]
+        needs += [(index.name, index._since) for index in self.indexes]
+        for table in self.tables.values():
+            for migration in table._migrations:
+                needs.append((f"the migration of {table.name}", migration.to))
+                if first_served < migration.to <= self.version and migration.down is None:
+                    raise TypeError(
+                        f"the migration of {table.name} to version {migration.to} needs down=, because {name} runs "
+                        f"while version {migration.to - 1} is still active; or name the old class: class {name}(..., "
+                        f"version={self.version}, previous=OldClass)"
+                    )
+        for what, version in needs:
+            if version > self.version:
+                raise TypeError(f"{what} needs version {version}; declare it: class {name}(..., version={version})")
+        removed = set() if previous is None else previous.tables.keys() - self.tables.keys()
+        if removed != set(self.drops):
+            raise TypeError(
+                f"{name} must list exactly the tables of its previous class that it no longer has, to delete their "
+                f"rows: drops={sorted(removed)}. To rename a table and keep its rows, use Table(name=OLD_NAME)"
+            )
+
+    def compile(self) -> None:
+        """Compile all annotations now. Raises ``TypeError``, or ``Unresolved`` if a name is not defined yet."""
+        for table in self.tables.values():
+            _ = table._codec
+        for method in self.methods.values():
+            method.compile()
+
+    def at(self, version: int) -> Layout:
+        """Return the layout that runs while ``version`` is active."""
+        return self if self.previous is None or version > self.previous.version else self.previous.at(version)
+
+    def method(self, name: str, version: int) -> Method:
+        """Return the method that a request names. Raise ``LookupError`` if the active version lacks it."""
+        method = self.at(version).methods.get(name)
+        while method is not None and method.since > version:
+            method = method.earlier
+        if method is not None:
+            return method
+        if name in self.methods:
+            needed = self.methods[name].since if self.at(version) is self else self.version
+            raise LookupError(
+                f"{name} needs version {needed} of {self.cls.__name__}, and version {version} is active; once every "
+                f"node runs the new code, run `replog upgrade activate {needed}`"
+            )
+        raise LookupError(f"{self.cls.__name__} has no method {name:.100}; it has {', '.join(sorted(self.methods))}")
+
+    def indexes_of(self, table: Table[Any, Any], version: int) -> list[Index[Any, Any, Any]]:
+        """Return the indexes that a write to ``table`` maintains."""
+        indexes = self._by_table.get(table.name)
+        if indexes is None:
+            raise RuntimeError(f"the table {table.name} does not belong to {self.cls.__name__}")
+        return indexes and [index for index in indexes if index._since <= version]
+
+    def is_converted(self, table: Table[Any, Any], old: int, new: int) -> bool:
+        """Return whether the rows of ``table`` change between two versions."""
+        return any(old < migration.to <= new for migration in table._migrations)
+
+    def is_rebuilt(self, index: Index[Any, Any, Any], old: int, new: int) -> bool:
+        """Return whether the migration between two versions builds ``index`` from the rows."""
+        is_new = index._since > old or index not in self.at(old).indexes
+        return index._since <= new and (is_new or self.is_converted(self.tables[index._table.name], old, new))
+
+    def is_complete(self, index: Index[Any, Any, Any], frame: Frame) -> bool:
+        """Return whether ``index`` has an entry for every row."""
+        if self.version == 1 or index._since > frame.version:
+            return self.version == 1
+        migration = frame.state.versions.migration
+        return migration is None or not self.is_rebuilt(index, migration.from_version, frame.version)
+
+
+def _own_copy(part: Attachable, name: str, template: Any) -> Any:
+    """Give a part its own copy of a table, index or nested part that its class declares."""
+    own = vars(part)
+    if name not in own and isinstance(template, Index):
+        tables = (key for key, found in _members(type(part)).items() if found[0][1] is template._table)
+        own[name] = template._copy_for(own.get(next(tables, ""), template._table))
+    elif name not in own:
+        own[name] = copy.copy(template)
+    return own[name]

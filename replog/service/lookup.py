@@ -1,0 +1,28 @@
+"""Finds the codec of a method that a caller names. Clients import only this module, which keeps their start fast."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from .methods import Method
+
+METHOD_ATTRIBUTE: Final = "_replog_method"
+"""The attribute of a service's function that holds its ``Method``."""
+
+
+def method_of(target: Any) -> Method:
+    """Return the ``Method`` of ``Service.method``, ``self.method`` or ``Service.part.method``.
+
+    Raises:
+        TypeError: ``target`` is not a command or query of a service.
+    """
+    method: Method | None = getattr(target, METHOD_ATTRIBUTE, None)
+    if of_part := getattr(getattr(target, "__self__", None), "_replog_methods", None):
+        method = of_part.get(getattr(target, "__func__", None))
+    if method is None:
+        raise TypeError(
+            f"{getattr(target, '__qualname__', repr(target)):.100} is not a command or query of a service; pass a "
+            "method marked with @replog.command or @replog.query, as in Flags.set, or App.locks.release for a part"
+        )
+    return method

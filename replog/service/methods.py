@@ -1,0 +1,242 @@
+"""Commands, queries and invariants: their decorators, and the encoding of a call and its reply.
+
+A request is the MessagePack array ``[method name, {parameter: value}]``; further items are ignored. It holds only the
+arguments that the caller passed, so adding a parameter with a default changes no request. A reply is ``[0, result]``,
+or ``[1, rejection]``.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from inspect import Parameter
+from typing import Any, Final, Literal, NamedTuple, TypeVar, overload
+
+import msgspec
+
+from replog.errors import Rejected
+
+from . import rejections
+from .annotations import Resolver, packed_default
+from .shapes import STR, Items, Mismatch, Pairs, Shape, pack, unpack
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+_RESULT: Final = 0
+_REJECTION: Final = 1
+MARKER_ATTRIBUTE: Final = "_replog_marker"
+
+
+class Marker(NamedTuple):
+    """What a decorator says about a function."""
+
+    kind: Literal["command", "query", "invariant"]
+    since: int = 1
+
+
+def _decorate(function: Any, marker: Marker) -> Any:
+    if type(marker.since) is not int or marker.since < 1:
+        raise ValueError(f"since must be a version number of at least 1, not {marker.since!r}")
+    if function is None:
+        return lambda function: _decorate(function, marker)
+    if not inspect.isfunction(function):
+        raise TypeError(f"@replog.{marker.kind} must decorate an ordinary method, not {function!r:.100}")
+    is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+    if is_async or (inspect.isgeneratorfunction(function) and marker.kind != "invariant"):
+        raise TypeError(f"{function.__qualname__} must be a plain function: no async def, no yield")
+    vars(function)[MARKER_ATTRIBUTE] = marker
+    return function
+
+
+@overload
+def command(function: _F, /) -> _F: ...
+@overload
+def command(*, since: int = 1) -> Callable[[_F], _F]: ...
+def command(function: Any = None, /, *, since: int = 1) -> Any:
+    """Mark a method of a ``Service`` or ``Part`` as a command, which runs on every replica and may write.
+
+    Args:
+        function: The method. All its parameters need type annotations.
+        since: The service version that introduces the command. Until it is active, a call raises ``CommandFailed``.
+    """
+    return _decorate(function, Marker("command", since))
+
+
+@overload
+def query(function: _F, /) -> _F: ...
+@overload
+def query(*, since: int = 1) -> Callable[[_F], _F]: ...
+def query(function: Any = None, /, *, since: int = 1) -> Any:
+    """Mark a method of a ``Service`` or ``Part`` as a query, which runs on one replica and only reads.
+
+    Args:
+        function: The method. All its parameters need type annotations.
+        since: The service version that introduces the query. Until it is active, a call raises ``CommandFailed``.
+    """
+    return _decorate(function, Marker("query", since))
+
+
+def invariant(function: _F, /) -> _F:
+    """Mark a method as an invariant, which ``Sandbox`` and the simulator check between commands.
+
+    Args:
+        function: A method without parameters. To report a violation it raises an exception, as ``assert`` does, returns
+            False, or returns or yields messages.
+    """
+    return _decorate(function, Marker("invariant"))  # type: ignore[no-any-return]
+
+
+class Request(msgspec.Struct, array_like=True, gc=False):
+    """A call, with its arguments still as plain data."""
+
+    method: str
+    arguments: dict[str, Any]
+
+
+_decode_request: Final = msgspec.msgpack.Decoder(Request).decode
+
+
+def decode_request(data: bytes) -> Request:
+    """Decode a request. Raise ``ValueError`` if it is malformed."""
+    try:
+        return _decode_request(data)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise ValueError(f"the bytes are not a call of a service ({error}); use client.call or `replog call`") from None
+
+
+def encode_rejection(rejection: Rejected) -> bytes:
+    return pack((_REJECTION, rejections.unstructure(rejection)))
+
+
+class Method:
+    """A command or query, with the codecs of its arguments and result.
+
+    Attributes:
+        name: The name in requests, such as ``set``, or ``locks.acquire`` for a method of a part.
+        function: The undecorated method.
+        part: The part that the method belongs to, or None if it belongs to the service.
+        earlier: The overridden method that runs until version ``since`` is active, or None.
+    """
+
+    def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
+        self.name, self.function, self.part = name, function, part
+        self.is_command, self.since = marker.kind == "command", marker.since
+        self.earlier: Method | None = None
+        self._resolver = resolver
+        self._title = function.__qualname__.rpartition("<locals>.")[2]
+        signature = inspect.signature(function)
+        if not signature.parameters:
+            raise TypeError(f"{self._title} must take self as its first parameter")
+        self.signature = signature.replace(parameters=list(signature.parameters.values())[1:])
+        every = self.signature.parameters.values()
+        self._positional = [one.name for one in every if one.kind is Parameter.POSITIONAL_OR_KEYWORD]
+        self._is_simple = all(one.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY) for one in every)
+        """Whether every argument can be passed by keyword, which avoids the slow ``Signature.bind``."""
+        variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        self.required = {one.name for one in every if one.default is Parameter.empty and one.kind not in variadic}
+
+    @cached_property
+    def parameters(self) -> dict[str, Shape]:
+        """The shape of each parameter, ordered by name."""
+        hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
+        for name, parameter in sorted(self.signature.parameters.items()):
+            where = f"{self._title}: the parameter {name}"
+            if name not in hints:
+                raise TypeError(f"{where} needs a type annotation")
+            found[name] = shape = resolver.shape(hints[name], where)
+            if parameter.kind is Parameter.VAR_POSITIONAL:
+                found[name] = Items(tuple, shape, tuple)
+            elif parameter.kind is Parameter.VAR_KEYWORD:
+                found[name] = Pairs(STR, shape)
+        return found
+
+    @cached_property
+    def result(self) -> Shape:
+        hint = self._resolver.hints(self.function, self._title).get("return", Any)
+        return self._resolver.shape(hint, f"{self._title}: the result")
+
+    def compile(self) -> None:
+        """Compile the annotations now, to report an unsupported one early."""
+        _ = self.parameters, self.result
+
+    # --- the caller's side ---
+
+    def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
+        """Validate the arguments of a call and return the request."""
+        return pack((self.name, self.unstructure(self._bind(args, kwargs))))
+
+    def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        given = dict(zip(self._positional, args, strict=False))
+        if kwargs:
+            given.update(kwargs)
+        is_complete = len(given) == len(args) + len(kwargs) and self.required <= given.keys()
+        if self._is_simple and is_complete and (not kwargs or kwargs.keys() <= self.parameters.keys()):
+            return given
+        try:
+            return self.signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._title}: {error}") from None
+
+    def unstructure(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        """Convert arguments, given by parameter name, to plain data."""
+        plain = {}
+        for name, shape in self.parameters.items():
+            if name in given:
+                try:
+                    plain[name] = shape.unstructure(given[name])
+                except Mismatch as error:
+                    raise error.of(f"{self._title}: {name}") from None
+        return plain
+
+    def encode_timer(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
+        """Return a request without the arguments that equal their defaults, so that equal calls have equal bytes."""
+        plain = self.unstructure(self._bind(args, kwargs))
+        for name in plain.keys() - self.required:
+            if pack(plain[name]) == packed_default(self.parameters[name], self.signature.parameters[name].default):
+                del plain[name]
+        return pack((self.name, plain))
+
+    def decode_reply(self, reply: bytes) -> Any:
+        """Return the result in a reply, or raise the rejection in it."""
+        try:
+            status, plain = unpack(reply)
+            if status == _RESULT:
+                return self.result.structure(plain)
+            rejection = rejections.structure(plain, self._resolver.names_seen_by(self.function))
+        except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
+            raise TypeError(
+                f"{self._title} ran, but its reply is not a {self.result.name} ({error}); check that the cluster runs "
+                "the same service and version as this program"
+            ) from error
+        try:
+            raise rejection
+        finally:
+            del rejection  # it would form a reference cycle with its traceback
+
+    # --- the replica's side ---
+
+    def structure(self, plain: Mapping[str, Any]) -> dict[str, Any]:
+        """Convert the arguments of a request to values, by parameter name."""
+        parameters, given = self.parameters, {}
+        for name, value in plain.items():
+            if name not in parameters:
+                raise TypeError(f"{self._title} has no parameter {name:.60}")
+            try:
+                given[name] = parameters[name].structure(value)
+            except Mismatch as error:
+                raise error.of(f"{self._title}: {name}") from None
+        return given
+
+    def run(self, service: object, plain: Mapping[str, Any]) -> bytes:
+        """Call the method with the arguments of a request, and return the reply."""
+        owner, given = service if self.part is None else self.part, self.structure(plain)
+        if self._is_simple:
+            result = self.function(owner, **given)
+        else:
+            bound = inspect.BoundArguments(self.signature, given)
+            bound.apply_defaults()
+            result = self.function(owner, *bound.args, **bound.kwargs)
+        try:
+            return pack((_RESULT, self.result.unstructure(result)))
+        except Mismatch as error:
+            raise error.of(f"{self._title}: the result") from None

@@ -1,0 +1,92 @@
+"""Encodes a ``Rejected`` exception as a reply, and recreates it at the caller.
+
+The reply is part of the digest, so it names classes without their modules: one replica may run the code as
+``__main__``, and the next release may move it. The caller looks names up among classes that it has already imported.
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any
+
+import attrs
+
+from replog.errors import Rejected
+
+from .annotations import Resolver, is_record, known_classes
+from .shapes import Dynamic, Mismatch, Shape
+
+
+class _Detail(Dynamic):
+    """The arguments of a rejection: ``Any``, and also records and enums, stored as ``[name, value, None]``."""
+
+    def __init__(self, *scopes: Mapping[str, Any]) -> None:
+        super().__init__()
+        self._scopes = (*scopes, known_classes)
+
+    def unstructure(self, value: Any) -> Any:
+        if _is_named(type(value)):
+            return [type(value).__name__, shape_of(value.__class__).unstructure(value), None]
+        return super().unstructure(value)
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        if type(plain) is not list or len(plain) != 3:
+            return super().structure(plain)
+        name, value, _ = plain
+        cls = next((scope[name] for scope in self._scopes if _is_named(scope.get(name))), None)
+        return value if cls is None else shape_of(cls).structure(value)
+
+
+def _is_named(cls: object) -> bool:
+    return isinstance(cls, type) and (issubclass(cls, enum.Enum) or is_record(cls))
+
+
+@cache
+def shape_of(cls: Any) -> Shape:
+    """Return the shape of a record or enum class that is known only from a value."""
+    return Resolver(known_classes).shape(cls, "an argument of a rejection")
+
+
+_ENCODER = _Detail()
+
+
+def unstructure(rejection: Rejected) -> list[Any]:
+    """Return the name, arguments and attributes of a rejection as plain data."""
+    cls = type(rejection)
+    attributes = {name: value for name, value in vars(rejection).items() if not name.startswith("__")}
+    if attrs.has(cls):
+        attributes |= {field.name: getattr(rejection, field.name) for field in attrs.fields(cls)}
+    try:
+        return [cls.rejection_name, _ENCODER.unstructure(rejection.args), _ENCODER.unstructure(attributes)]
+    except Mismatch as error:
+        raise error.of(f"{cls.__name__} cannot be sent to the caller: its argument") from rejection
+
+
+def structure(plain: list[Any], scope: Mapping[str, Any]) -> Rejected:
+    """Recreate a rejection. ``scope`` has the names that the called method can see, which decide between equal names.
+
+    An unknown class becomes a plain ``Rejected`` with the same ``rejection_name``. The constructor does not run,
+    because its parameters need not be the exception's ``args``.
+    """
+    name, arguments, attributes = plain
+    candidates = [cls for cls in _subclasses(Rejected) if cls.rejection_name == name]
+    cls = max(
+        reversed(candidates),
+        key=lambda cls: (scope.get(cls.__name__) is cls, cls.__module__ == scope.get("__name__")),
+        default=Rejected,
+    )
+    detail = _Detail(scope, getattr(sys.modules.get(cls.__module__), "__dict__", {}))
+    rejection = cls.__new__(cls)
+    fields = {**detail.structure(attributes), "args": detail.structure(arguments)}
+    for field, value in (fields if candidates else {**fields, "rejection_name": name}).items():
+        object.__setattr__(rejection, field, value)  # the class may be frozen
+    return rejection
+
+
+def _subclasses(cls: type[Rejected]) -> Iterator[type[Rejected]]:
+    yield cls
+    for subclass in cls.__subclasses__():
+        yield from _subclasses(subclass)

@@ -1,0 +1,156 @@
+"""Detects, when a node starts, a code change that would reinterpret the stored rows.
+
+A node stores a description of its code's tables beside the state, outside the digest, and compares the next code with
+it. Snapshots and backups carry the description along. It is a flat list of *facts* per table, such as ``row.price`` is
+``int``. New code must keep every fact, and may add only those that old rows satisfy: a field with a default, a member
+of an enum or union, or a whole table.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from replog.errors import SchemaChanged
+
+from . import shapes
+from .context import Frame
+from .layout import Layout
+from .shapes import Shape
+
+SAMPLED_ROWS: Final = 16
+"""How many rows of a table are looked up in its indexes, to notice a changed index function."""
+
+
+class Fact(NamedTuple):
+    text: str
+    required_by: str = ""
+    """The path of the fact that this one cannot be added to, as a field without a default cannot be added to a row."""
+
+
+Schema = dict[str, dict[str, Fact]]
+"""The facts by table and path."""
+
+
+def describe(layout: Layout) -> bytes:
+    """Return the schema of each version at which it changes."""
+    return msgspec.json.encode({version: _schema(layout.at(version), version) for version in _steps(layout)})
+
+
+def _steps(layout: Layout) -> list[int]:
+    steps = {1, *(index._since for index in layout.indexes)}
+    steps |= {migration.to for table in layout.tables.values() for migration in table._migrations}
+    if layout.previous is not None:
+        steps |= {layout.previous.version + 1, *_steps(layout.previous)}
+    return sorted(steps)
+
+
+def _schema(layout: Layout, version: int) -> Schema:
+    schema = {}
+    for name, table in layout.tables.items():
+        facts = schema[name] = dict(_facts(table._codec.key, "key", ()))
+        facts |= _facts(table._row_shape(version), "row", ())
+        for index in layout.indexes_of(table, version):
+            facts[f"the index {index.name}"] = Fact("unique" if index._is_unique else "not unique", "row")
+        for migration in table._migrations:
+            if layout.oldest < migration.to <= version:
+                facts[f"the migration to version {migration.to}"] = Fact("declared", "row")
+    return schema
+
+
+def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[str, Fact]]:
+    """Yield the facts of a shape, its own first."""
+    inner = (*outer, shape)
+    if shape in outer:
+        yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up")
+    elif isinstance(shape, shapes.Record) and not path.startswith("key"):
+        yield path, Fact("a record")
+        for field in shape.fields:
+            (at, own), *rest = _facts(field.shape, f"{path}.{field.name}", inner)
+            default = f" with the default {shapes.unpack(field.default)!a}" if field.default else ""
+            yield at, Fact(own.text + default, path if field.is_required else "")
+            yield from rest
+    elif isinstance(shape, shapes.Choice):
+        yield path, Fact("a set of flags" if isinstance(shape, shapes.Bits) else "a choice")
+        for value in shape.values:
+            name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
+            yield f"{path} == {name!a}", Fact(ascii(content) if isinstance(content, (int, str)) else "a member")
+    elif isinstance(shape, shapes.Union):
+        yield path, Fact("a union")
+        for member in shape.parts:
+            yield from _facts(member, f"{path}({member.name})", inner)
+    else:
+        is_tuple = isinstance(shape, (shapes.Fixed, shapes.Record))  # in a key, a named tuple is stored by position
+        kind = "optional" if isinstance(shape, shapes.Nullable) else shape.name.partition("[")[0]
+        yield path, Fact(f"a tuple of {len(shape.parts)}" if is_tuple else kind)
+        for position, part in enumerate(shape.parts):
+            yield from _facts(part, f"{path}[{position}]", inner)
+
+
+def check_steps(layout: Layout) -> None:
+    """Raise ``TypeError`` if a table differs from that of the previous class and has no migration."""
+    if layout.previous is None:
+        return
+    version = layout.previous.version
+    before, after = _schema(layout.previous, version), _schema(layout, version)
+    for name in before.keys() & after.keys():
+        for path, problem in _table_differences(before[name], after[name], layout):
+            if path.startswith(("key", "row")):
+                advice = f"{name}.migrate(to={version + 1}, ...)" if path.startswith("row") else "a new table"
+                raise TypeError(
+                    f"{layout.cls.__name__} cannot read the rows of {layout.previous.cls.__name__}: in the table "
+                    f"{name}, {path} {problem}. Declare {advice}"
+                )
+
+
+def check(frame: Frame, layout: Layout, described: bytes) -> None:
+    """Raise ``SchemaChanged`` unless the code reads the state as the code that ``described`` came from did."""
+    schemas = msgspec.json.decode(described, type=dict[int, Schema])
+    stored = schemas[max(version for version in schemas if version <= frame.version)]
+    problems = list(_differences(stored, _schema(frame.layout, frame.version), layout)) or list(_stale_indexes(frame))
+    if problems:
+        name, new = layout.cls.__name__, max(frame.version + 1, layout.version)
+        raise SchemaChanged(
+            f"{name} does not match the stored rows of version {frame.version}: {'; '.join(problems)}. No row was "
+            f"changed. Go back to the earlier code, or declare the change: class {name}(replog.Service, version={new}) "
+            f"with table.migrate(to={new}, ...) for a changed row, index(..., since={new}) for a new index, or "
+            "previous=OldClass for a changed or removed index or table."
+        )
+
+
+def _differences(stored: Schema, wanted: Schema, layout: Layout) -> Iterator[str]:
+    for name, before in stored.items():
+        if name not in wanted:
+            yield f"the table {name} was removed"
+            continue
+        reported: list[str] = []
+        for path, problem in _table_differences(before, wanted[name], layout):
+            if not any(path.startswith((f"{one}.", f"{one}[", f"{one}(", f"{one} ")) for one in reported):
+                reported.append(path)
+                yield f"in the table {name}, {path} {problem}"
+
+
+def _table_differences(before: dict[str, Fact], after: dict[str, Fact], layout: Layout) -> Iterator[tuple[str, str]]:
+    for path, fact in before.items():
+        if path not in after:
+            is_finished = path.startswith("the migration") and int(path.rpartition(" ")[2]) <= layout.oldest
+            yield from () if is_finished else [(path, "was removed")]
+        elif after[path].text != fact.text:
+            yield path, f"was {fact.text} and is now {after[path].text}"
+    for path, fact in after.items():
+        if path not in before and fact.required_by in before:
+            yield path, "is new" if path.startswith("the ") else "is new and has no constant default"
+
+
+def _stale_indexes(frame: Frame) -> Iterator[str]:
+    layout: Layout = frame.layout
+    for index in layout.indexes:
+        table: Any = layout.tables[index._table.name]
+        rows = islice(frame.state.scan(table._prefix), SAMPLED_ROWS) if layout.is_complete(index, frame) else ()
+        entries = (index._entry(key[len(table._prefix) :], table._decode_row(data)) for key, data in rows)
+        if any(frame.state.get(entry) is None for entry in entries):
+            yield f"the index {index.name} computes other values than it has stored"

@@ -1,0 +1,282 @@
+"""``Service``, which dispatches requests to typed methods, and ``Part``, a reusable piece of a service."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, ClassVar, Final, ParamSpec, Self
+
+from replog.errors import Rejected
+from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
+
+from . import migration as row_migration
+from . import schema, shell
+from .annotations import Unresolved
+from .context import Frame, current_frame, running
+from .layout import Attachable, Layout, scope_of
+from .lookup import method_of
+from .methods import decode_request, encode_rejection
+from .table import check_loans
+
+_P = ParamSpec("_P")
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+class Scheduling:
+    """Log time and timers, which the commands of a ``Service`` and of a ``Part`` can use."""
+
+    _replog_scope: ClassVar[Mapping[str, Any]]
+    """The names that the class's annotations can refer to."""
+
+    @property
+    def now(self) -> datetime:
+        """Log time, in UTC. It is the same on every replica, never decreases, and is not available in a query."""
+        return _EPOCH + timedelta(milliseconds=_command_frame("self.now").time_ms)
+
+    @property
+    def version(self) -> int:
+        """The active version of the service. During an upgrade it is lower than the version of the class."""
+        return current_frame("self.version").version
+
+    def after(self, delay: timedelta, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+        """Run a command once, when ``delay`` of log time has passed.
+
+        A timer is identified by its command and arguments, so setting it again moves it.
+
+        Args:
+            delay: The time from ``now``.
+            method: A command of this service or of one of its parts, such as ``self.expire``.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+
+        Raises:
+            TypeError: ``delay`` is not a ``timedelta``, ``method`` is not a command, or the arguments do not fit it.
+        """
+        if not isinstance(delay, timedelta):
+            raise TypeError(f"the delay must be a datetime.timedelta, not {type(delay).__name__}")
+        frame, name, payload = _timer(method, args, kwargs)
+        frame.state.schedule(name, max(0, frame.time_ms - -delay // _MILLISECOND), payload)
+
+    def at(self, when: datetime, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+        """Run a command once, when log time reaches ``when``. See ``after``.
+
+        Args:
+            when: A datetime with a time zone. A time in the past runs the command as soon as possible.
+            method: A command of this service or of one of its parts.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+
+        Raises:
+            TypeError: ``when`` has no time zone, ``method`` is not a command, or the arguments do not fit it.
+        """
+        if not isinstance(when, datetime) or when.utcoffset() is None:
+            raise TypeError(f"the time must be a datetime with a time zone, not {when!r:.100}")
+        frame, name, payload = _timer(method, args, kwargs)
+        frame.state.schedule(name, max(0, -((_EPOCH - when) // _MILLISECOND)), payload)
+
+    def cancel(self, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+        """Cancel the timer with this command and these arguments, if there is one.
+
+        Args:
+            method: The command, as it was passed to ``after`` or ``at``.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+        """
+        frame, name, _ = _timer(method, args, kwargs)
+        frame.state.cancel(name)
+
+
+def _command_frame(what: str) -> Any:
+    frame = current_frame(what)
+    if frame.time_ms is None:
+        raise RuntimeError(f"{what} is not available in a query, which runs outside the log; use a @replog.command")
+    return frame
+
+
+def _timer(target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, bytes, bytes]:
+    """Return the running frame, and the name and payload of a timer."""
+    frame, method = _command_frame("a timer"), method_of(target)
+    if not method.is_command or method.name not in frame.layout.methods:
+        raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
+    payload = method.encode_timer(args, kwargs)
+    if len(payload) <= 256:
+        return frame, payload, payload
+    return frame, payload[:240] + hashlib.blake2b(payload, digest_size=16).digest(), payload
+
+
+def _refuse_assignment(owner: object, name: str) -> AttributeError:
+    return AttributeError(
+        f"cannot assign to {type(owner).__name__}.{name}: an attribute is not replicated, and is lost on restart. Keep "
+        "state in a replog.Table, and constants in the class body"
+    )
+
+
+class Part(Scheduling, Attachable):
+    """A reusable group of tables, commands and queries, which a service includes as a class attribute.
+
+    A part is written like a ``Service``. Its ``__init__`` may store settings as attributes, which must be the same on
+    all replicas. A service's commands call its methods directly, so both change atomically. Clients call them through
+    the attribute, as in ``client.call(App.locks.release, ...)``.
+    """
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        super().__init_subclass__(**arguments)
+        cls._replog_scope = scope_of(cls)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if self._replog_path:
+            raise _refuse_assignment(self, name)
+        super().__setattr__(name, value)
+
+
+class Service(Scheduling, StateMachine):
+    """A state machine written as typed methods over tables. Clients use it through ``Client.call``.
+
+    Declare ``Table`` and ``Part`` attributes in the class body, and mark methods with ``command`` and ``query``. An
+    instance has no attributes of its own, because they would not be replicated.
+
+    The class keywords ``version`` and ``min_version`` are those of ``StateMachine``. ``previous`` names the class of an
+    earlier version, which runs until the new version is activated. ``drops`` lists its tables that are to be deleted.
+    """
+
+    _replog_layout: ClassVar[Layout]
+    """The members of the class."""
+
+    def __init_subclass__(
+        cls, *, previous: type[Service] | None = None, drops: Sequence[str] = (), **arguments: Any
+    ) -> None:
+        super().__init_subclass__(**arguments)
+        cls._replog_scope = scope_of(cls)
+        if previous is not None and not (isinstance(previous, type) and issubclass(previous, Service)):
+            raise TypeError(f"{cls.__name__}: previous must be a subclass of replog.Service, not {previous!r:.100}")
+        if isinstance(getattr(cls, "version", None), int):
+            raise TypeError(f"declare the version as a class keyword: class {cls.__name__}(..., version={cls.version})")
+        inherited = cls._replog_layout
+        before, drops = (inherited.previous, inherited.drops) if previous is None else (previous._replog_layout, drops)
+        cls._replog_layout = Layout(cls, version_range(cls), before, drops)
+        if "violations" in vars(cls):
+            cls.violations = _with_tables(cls.violations)  # type: ignore[method-assign]
+        with suppress(Unresolved):  # the module may define the name further down
+            _compile(cls._replog_layout)
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        _compile(cls._replog_layout)
+        return super().__new__(cls)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        raise _refuse_assignment(self, name)
+
+    def apply(self, state: Any, command: Command) -> bytes:
+        """Run the command that the payload names. replog calls this; do not override it."""
+        frame = Frame(self._replog_layout.at(command.version), state, command.version, command.time_ms)
+        return _dispatch(self, frame, command.payload)
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        """Run the query that the request names. replog calls this; do not override it."""
+        frame = _reading(self, view)
+        if request[2:3] == b"?" and (decoded := decode_request(request)).method.startswith("?"):
+            return shell.answer(self._replog_layout, frame.version, decoded, functools.partial(_dispatch, self, frame))
+        return _dispatch(self, frame, request)
+
+    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+        """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
+        frame = Frame(self._replog_layout.at(migration.version), state, migration.version, migration.time_ms)
+        with _entered(frame):
+            return row_migration.migrate_step(frame, migration.from_version, migration.cursor)
+
+    def check_state(self, view: StateView, description: bytes | None) -> bytes:
+        """Compare the tables with those that wrote the state. replog calls this; do not override it."""
+        if description is not None:
+            with _entered(_reading(self, view)) as frame:
+                schema.check(frame, self._replog_layout, description)
+        return schema.describe(self._replog_layout)
+
+    def violations(self, view: StateView) -> Iterable[str]:
+        """Check the methods that are marked with ``invariant``, and return a message for each violation."""
+        with _entered(_reading(self, view)) as frame:
+            service = _instance(self, frame)
+            return [
+                message
+                for name, check, part in frame.layout.invariants
+                for message in _violations(name, check, service if part is None else part)
+            ]
+
+
+Service._replog_layout = Layout(Scheduling, (1, 1), None, ())
+
+
+def _compile(layout: Layout) -> None:
+    if layout.previous is not None:
+        _compile(layout.previous)
+    layout.compile()
+    schema.check_steps(layout)
+
+
+def _reading(service: Service, view: Any) -> Frame:
+    layout = service._replog_layout
+    version = layout.version if layout.oldest == layout.version else max(layout.oldest, view.versions.machine)
+    return Frame(layout.at(version), view, version, None)
+
+
+def _instance(service: Service, frame: Frame) -> object:
+    """Return the object whose methods run. Instances have no state, so a new one of a previous class will do."""
+    return service if frame.layout is service._replog_layout else object.__new__(frame.layout.cls)
+
+
+def _dispatch(service: Service, frame: Frame, data: bytes) -> bytes:
+    """Run a command or query, and return its result or rejection as a reply."""
+    request = decode_request(data)
+    method = service._replog_layout.method(request.method, frame.version)
+    if method.is_command and frame.time_ms is None:
+        raise TypeError(f"{method.name} is a command, and cannot run as a query")
+    if not method.is_command:
+        frame.time_ms = None
+    token = running.set(frame)
+    try:
+        reply = method.run(_instance(service, frame), request.arguments)
+        if frame.loans:
+            check_loans(frame)
+        return reply
+    except Rejected as rejection:
+        if method.is_command:
+            frame.state.discard_writes()
+        return encode_rejection(rejection)
+    finally:
+        running.reset(token)
+
+
+@contextmanager
+def _entered(frame: Frame) -> Iterator[Frame]:
+    token = running.set(frame)
+    try:
+        yield frame
+    finally:
+        running.reset(token)
+
+
+def _with_tables(violations: Callable[[Any, StateView], Iterable[str]]) -> Any:
+    """Let a service's own ``violations`` method read its tables."""
+
+    @functools.wraps(violations)
+    def wrapper(self: Service, view: StateView) -> Iterable[str]:
+        with _entered(_reading(self, view)):
+            found = violations(self, view)
+            return list(found) if isinstance(found, Iterator) else found
+
+    return wrapper
+
+
+def _violations(name: str, check: Callable[[Any], Any], owner: object) -> list[str]:
+    try:
+        found = check(owner)
+        if found is None or isinstance(found, bool):
+            return [f"the invariant {name} is false"] if found is False else []
+        return [f"{name}: {message}" for message in ([found] if isinstance(found, str) else found) if message]
+    except Exception as error:
+        line = traceback.extract_tb(error.__traceback__)[-1].line
+        return [f"{name}: {str(error) or line}" if isinstance(error, AssertionError) else f"{name} raised {error!r}"]

@@ -1,0 +1,474 @@
+"""Shapes: the compiled form of type annotations, which validate values and convert them to and from plain data.
+
+The terms are those of cattrs. To *unstructure* a value is to convert it to plain data (None, numbers, strings, bytes,
+lists and dicts), which ``pack`` writes as MessagePack. To *structure* is the reverse. Both directions check types and
+never coerce, except from ``int`` to ``float``.
+
+The encoding is canonical, because replicas compare digests of it. Sets and mappings are sorted, fields are ordered by
+name, and a field that equals its default is left out. It is also a stored format: no release may change it.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import attrs
+import cattrs
+import msgspec
+from cattrs.gen import make_dict_structure_fn_from_attrs, make_dict_unstructure_fn_from_attrs, override
+
+unpack: Final = msgspec.msgpack.Decoder().decode
+_encode_into: Final = msgspec.msgpack.Encoder().encode_into
+_CONVERTER: Final = cattrs.Converter(detailed_validation=False)
+
+
+def pack(plain: object) -> bytes:
+    """Encode plain data as MessagePack."""
+    buffer = bytearray()
+    _encode_into(plain, buffer)  # unlike ``encode``, this raises MemoryError when memory runs out
+    return bytes(buffer)
+
+
+class Mismatch(TypeError):
+    """A value does not fit its annotation. ``path`` locates it within the outermost value, such as ``.lines[2]``."""
+
+    def __init__(self, expected: str, value: object) -> None:
+        found = "None" if value is None else type(value).__name__
+        shown = f" ({value!r:.60})" if type(value) in (bool, float, str) else ""
+        super().__init__(f"must be {expected}, not {found}{shown}")
+        self.path = ""
+
+    def within(self, step: str) -> Mismatch:
+        self.path = step + self.path
+        return self
+
+    def of(self, subject: str) -> TypeError:
+        """Return the error to show to the user. ``subject`` names the outermost value."""
+        return TypeError(f"{subject}{self.path} {self}")
+
+
+class Shape:
+    """The values that one annotation allows.
+
+    Attributes:
+        name: The annotation as text, for messages. It also tags the members of a union.
+        classes: The classes of the values, by which a union picks a member.
+        parts: The shapes of nested values.
+    """
+
+    name: str
+    classes: tuple[type, ...] = ()
+    parts: Sequence[Shape] = ()
+
+    def unstructure(self, value: Any) -> Any:
+        """Convert a value to plain data. Raise ``Mismatch`` if it has the wrong type."""
+        raise NotImplementedError
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        """Convert plain data to a value, or raise if it is malformed. cattrs passes the second argument."""
+        raise NotImplementedError
+
+    def walk(self) -> list[Shape]:
+        """Return this shape and every shape nested in it, once each."""
+        found = [self]
+        for shape in found:
+            found += [part for part in dict.fromkeys(shape.parts) if part not in found]
+        return found
+
+
+class Exact(Shape):
+    """A type that is plain data itself: ``None``, ``bool``, ``str`` or ``bytes``."""
+
+    def __init__(self, cls: type) -> None:
+        self.name, self.classes, self._class = "None" if cls is type(None) else cls.__name__, (cls,), cls
+
+    def unstructure(self, value: Any, _type: object = None) -> Any:
+        if type(value) is self._class:
+            return value
+        if self._class is str and isinstance(value, str):  # such as a StrEnum
+            return str.__str__(value)
+        raise Mismatch(self.name, value)
+
+    structure = unstructure  # type: ignore[assignment]
+
+
+class Integer(Shape):
+    """An ``int`` of any size. MessagePack has only 64 bits, so a larger number becomes an extension value."""
+
+    name, classes = "int", (int,)
+
+    def unstructure(self, value: Any) -> Any:
+        if type(value) is not int:
+            if not isinstance(value, int) or isinstance(value, bool):
+                raise Mismatch("int", value)
+            value = int(value)
+        if -(2**63) <= value < 2**64:
+            return value
+        return msgspec.msgpack.Ext(0, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        if type(plain) is int:
+            return plain
+        if type(plain) is msgspec.msgpack.Ext:
+            return int.from_bytes(plain.data, signed=True)
+        raise Mismatch("int", plain)
+
+
+class Float(Shape):
+    """A ``float``, or an ``int`` in its place. All NaNs become one, because their bits depend on the processor."""
+
+    name, classes = "float", (float,)
+
+    def unstructure(self, value: Any, _type: object = None) -> Any:
+        if not isinstance(value, (float, int)) or isinstance(value, bool):
+            raise Mismatch("float", value)
+        return float(value) if value == value else math.nan
+
+    structure = unstructure  # type: ignore[assignment]
+
+
+class Converted(Shape):
+    """A standard class that is stored as a simpler one, such as a ``date`` as text."""
+
+    def __init__(self, cls: type, stored: Shape, store: Callable[[Any], Any], load: Callable[[Any], Any]) -> None:
+        self.name, self.classes = cls.__name__, (cls,)
+        self._stored, self._store, self._load = stored, store, load
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, self.classes) or (isinstance(value, datetime) and self.classes == (date,)):
+            raise Mismatch(self.name, value)
+        return self._stored.unstructure(self._store(value))
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self._load(self._stored.structure(plain))
+
+
+_MICROSECOND: Final = timedelta(microseconds=1)
+NONE: Final = Exact(type(None))
+STR: Final = Exact(str)
+BYTES: Final = Exact(bytes)
+INT: Final = Integer()
+SCALARS: Final[Mapping[type, Shape]] = {
+    shape.classes[0]: shape
+    for shape in (
+        NONE,
+        STR,
+        BYTES,
+        INT,
+        Exact(bool),
+        Float(),
+        Converted(Decimal, STR, Decimal.__str__, Decimal),
+        Converted(UUID, BYTES, lambda value: value.bytes, lambda data: UUID(bytes=data)),
+        Converted(datetime, STR, datetime.isoformat, datetime.fromisoformat),
+        Converted(date, STR, date.isoformat, date.fromisoformat),
+        Converted(time, STR, time.isoformat, time.fromisoformat),
+        Converted(timedelta, INT, lambda value: value // _MICROSECOND, lambda count: count * _MICROSECOND),
+    )
+}
+
+
+class Choice(Shape):
+    """One of a fixed set of values: an ``Enum`` or a ``Literal``. An enum member is stored by name."""
+
+    def __init__(self, name: str, values: Iterable[Any]) -> None:
+        self.name, self.values = name, list(values)
+        self.classes = tuple(dict.fromkeys(map(type, self.values)))
+        plains = [value.name if isinstance(value, enum.Enum) else value for value in self.values]
+        # The keys include the type, because 1 == True.
+        self._plains = {(type(value), value): plain for value, plain in zip(self.values, plains, strict=True)}
+        self._values = {(type(plain), plain): value for value, plain in zip(self.values, plains, strict=True)}
+
+    def unstructure(self, value: Any) -> Any:
+        return self._look_up(self._plains, value)
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self._look_up(self._values, plain)
+
+    def _look_up(self, table: Mapping[Any, Any], value: Any) -> Any:
+        try:
+            return table[type(value), value]
+        except (KeyError, TypeError):
+            raise Mismatch(self.name, value) from None
+
+
+class Bits(Choice):
+    """An ``enum.Flag``, stored as an integer."""
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, self.classes):
+            raise Mismatch(self.name, value)
+        return INT.unstructure(value.value)  # type: ignore[attr-defined]
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self.classes[0](INT.structure(plain))
+
+
+def _sort_key(plain: Any) -> tuple[int, Any]:
+    """Order strings and integers naturally, and all other plain data by its encoding."""
+    return (0, plain) if type(plain) is str else (1, plain) if type(plain) is int else (2, pack(plain))
+
+
+def _as_list(plain: Any, name: str, length: int | None = None) -> list[Any]:
+    if type(plain) is not list or length not in (None, len(plain)):
+        raise Mismatch(name, plain)
+    return plain
+
+
+class Items(Shape):
+    """A list, set or tuple of any length. ``accepted`` are the classes that a caller may pass."""
+
+    def __init__(self, cls: type, item: Shape, accepted: type | tuple[type, ...]) -> None:
+        self.name = f"{cls.__name__}[{item.name}{', ...' if cls is tuple else ''}]"
+        self.classes, self.parts, self._accepted = (cls,), (item,), accepted
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, self._accepted) or isinstance(value, (str, bytes)):
+            raise Mismatch(self.name, value)
+        plain: list[Any] = []
+        convert = self.parts[0].unstructure
+        try:
+            for item in value:  # type: ignore[attr-defined]
+                plain.append(convert(item))
+        except Mismatch as error:
+            raise error.within(f"[{len(plain)}]") from None
+        if isinstance(value, (set, frozenset)) or self.classes[0] in (set, frozenset):
+            plain.sort(key=_sort_key)
+        return plain
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self.classes[0](map(self.parts[0].structure, _as_list(plain, self.name)))
+
+
+class Fixed(Shape):
+    """A tuple with one type for each position."""
+
+    classes = (tuple,)
+
+    def __init__(self, parts: Sequence[Shape]) -> None:
+        self.name, self.parts = f"tuple[{', '.join(part.name for part in parts)}]", parts
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, tuple) or len(value) != len(self.parts):
+            raise Mismatch(self.name, value)
+        plain: list[Any] = []
+        try:
+            for part, item in zip(self.parts, value, strict=True):
+                plain.append(part.unstructure(item))
+        except Mismatch as error:
+            raise error.within(f"[{len(plain)}]") from None
+        return plain
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        items = _as_list(plain, self.name, len(self.parts))
+        return tuple([part.structure(item) for part, item in zip(self.parts, items, strict=True)])
+
+
+class Pairs(Shape):
+    """A mapping, stored as a list of pairs that is sorted by key."""
+
+    classes = (dict,)
+
+    def __init__(self, key: Shape, value: Shape) -> None:
+        self.name, self.parts = f"dict[{key.name}, {value.name}]", (key, value)
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, Mapping):
+            raise Mismatch(self.name, value)
+        keys, values = self.parts
+        plain = []
+        for key, item in value.items():
+            try:
+                plain.append([keys.unstructure(key), values.unstructure(item)])
+            except Mismatch as error:
+                raise error.within(f"[{key!r:.60}]") from None
+        return sorted(plain, key=lambda pair: _sort_key(pair[0]))
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        keys, values = self.parts
+        pairs = (_as_list(pair, self.name, 2) for pair in _as_list(plain, self.name))
+        return {keys.structure(key): values.structure(item) for key, item in pairs}
+
+
+class Nullable(Shape):
+    """A value or None."""
+
+    def __init__(self, inner: Shape) -> None:
+        self.name, self.parts, self._inner = f"{inner.name} | None", (inner,), inner
+
+    def unstructure(self, value: Any) -> Any:
+        return None if value is None else self._inner.unstructure(value)
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return None if plain is None else self._inner.structure(plain)
+
+
+class Union(Shape):
+    """One of several types, stored as ``[name of the type, value]``."""
+
+    def __init__(self, members: Iterable[Shape]) -> None:
+        self.parts = sorted(members, key=lambda member: member.name)
+        self.name = " | ".join(member.name for member in self.parts)
+        self._by_name = {member.name: member for member in self.parts}
+
+    def unstructure(self, value: Any) -> Any:
+        exact = [member for member in self.parts if type(value) in member.classes]
+        failures = []
+        for member in (*exact, *(member for member in self.parts if member not in exact)):
+            try:
+                return [member.name, member.unstructure(value)]
+            except Mismatch as error:
+                failures.append(error)
+        raise failures[0] if len(exact) == 1 else Mismatch(self.name, value)
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        name, value = _as_list(plain, self.name, 2)
+        if STR.structure(name) not in self._by_name:
+            raise Mismatch(self.name, name)
+        return self._by_name[name].structure(value)
+
+
+class Field(NamedTuple):
+    """A field of a ``Record``.
+
+    Attributes:
+        alias: The field's name as a constructor argument.
+        is_required: Whether the encoding must contain the field.
+        default: The packed default, which is never stored. None if there is none, or if it can vary, like ``uuid4()``.
+    """
+
+    name: str
+    alias: str
+    shape: Shape
+    is_required: bool
+    default: bytes | None = None
+
+
+class Record(Shape):
+    """An attrs class, dataclass, msgspec struct or named tuple, stored as a map. cattrs generates the conversions.
+
+    A record can contain itself, so it is created empty and completed by ``define``.
+    """
+
+    fields: Sequence[Field] = ()
+
+    def __init__(self, cls: type, *, is_frozen: bool) -> None:
+        self.name, self.classes, self.is_frozen = cls.__name__, (cls,), is_frozen
+
+    def define(self, fields: Sequence[Field], *, is_strict: bool) -> None:
+        """Set the fields, in declaration order. With ``is_strict``, ``structure`` rejects unknown fields."""
+        self.fields, self.parts = fields, [field.shape for field in fields]
+        self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
+        self._required = {field.name for field in fields if field.is_required}
+        self._allowed = {field.name for field in fields} if is_strict else None
+        self._generate(sorted(fields, key=itemgetter(0)))
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        described = {
+            field.name: attrs.field(default=attrs.NOTHING if field.is_required else None, alias=field.alias)
+            for field in fields
+        }
+        attributes = list(attrs.fields(attrs.make_class("Fields", described, kw_only=True, init=False)))
+        hooks: dict[str, Any] = {
+            field.name: override(struct_hook=field.shape.structure, unstruct_hook=field.shape.unstructure)
+            for field in fields
+        }
+        cls: Any = self.classes[0]
+        variables = {variable.__name__: Any for variable in getattr(cls, "__parameters__", ())}  # the hooks know them
+        options = {"typevar_map": variables, "_cattrs_use_linecache": False, **hooks}
+        self._to_dict = make_dict_unstructure_fn_from_attrs(attributes, cls, _CONVERTER, **options)
+        self._from_dict: Callable[..., Any] = make_dict_structure_fn_from_attrs(attributes, cls, _CONVERTER, **options)
+
+    def unstructure(self, value: Any) -> Any:
+        if type(value) is not self.classes[0]:  # a subclass would lose its own fields
+            raise Mismatch(self.name, value)
+        try:
+            plain = self._to_dict(value)
+        except Mismatch as error:
+            raise error.within(self._locate(value)) from None
+        for name, default, packed in self._defaults:
+            if plain[name] == default and pack(plain[name]) == packed:  # equality alone confuses 0.0 and -0.0
+                del plain[name]
+        return plain
+
+    def _locate(self, value: Any) -> str:
+        """Return the path of the field that does not fit. The generated code does not report it."""
+        for field in sorted(self.fields, key=itemgetter(0)):
+            try:
+                field.shape.unstructure(getattr(value, field.name))
+            except Mismatch:
+                return f".{field.name}"
+        return ""
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self._from_dict(self._checked(plain))
+
+    def _checked(self, plain: Any) -> dict[str, Any]:
+        if type(plain) is not dict:
+            raise Mismatch(self.name, plain)
+        if not self._required <= plain.keys():
+            raise TypeError(f"{self.name} needs the field {min(self._required - plain.keys())}")
+        if self._allowed is not None and not plain.keys() <= self._allowed:
+            raise TypeError(f"{self.name} has no field {min(map(str, plain.keys() - self._allowed)):.60}")
+        return plain
+
+
+class Keyed(Record):
+    """A ``TypedDict``."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.classes, self.is_frozen = name, (dict,), False
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        self._shapes = {field.name: field.shape for field in fields}
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, dict) or not self._required <= value.keys() <= self._shapes.keys():
+            raise Mismatch(f"{self.name}, with the keys {', '.join(self._shapes)}", value)
+        plain = {}
+        for name in sorted(value):
+            try:
+                plain[name] = self._shapes[name].unstructure(value[name])
+            except Mismatch as error:
+                raise error.within(f"[{name!r}]") from None
+        return plain
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        given = self._checked(plain)
+        return {name: shape.structure(given[name]) for name, shape in self._shapes.items() if name in given}
+
+
+class Dynamic(Shape):
+    """``Any``: a scalar, or a built-in container of such values, stored as ``[name of the class, value]``."""
+
+    name = "Any"
+
+    def __init__(self) -> None:
+        containers = [Items(cls, self, cls) for cls in (list, tuple, set, frozenset)]
+        self._by_class = {shape.classes[0]: shape for shape in (*SCALARS.values(), *containers, Pairs(self, self))}
+        self._by_name = {cls.__name__: shape for cls, shape in self._by_class.items()}
+
+    def unstructure(self, value: Any) -> Any:
+        if value is None:
+            return None
+        for cls in type(value).__mro__:
+            if cls in self._by_class:
+                return [cls.__name__, self._by_class[cls].unstructure(value)]
+        raise Mismatch("a scalar or a built-in container", value)
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        if plain is None:
+            return None
+        name, value = _as_list(plain, self.name, 2)
+        if STR.structure(name) not in self._by_name:
+            raise Mismatch("the name of a built-in class", name)
+        return self._by_name[name].structure(value)
+
+
+ANY: Final = Dynamic()

@@ -1,0 +1,494 @@
+"""Typed, ordered tables in the replicated state, and their secondary indexes.
+
+A row is stored under ``name/`` followed by its encoded key. Its value is ``[version, row]``, where ``version`` is the
+service version that wrote it, so a reader knows which migrations the row still needs.
+
+An index entry is stored under ``table#index/`` followed by the encoded value and the row's encoded key. Its value is
+that key again, because long values and keys are shortened in the entry's own key.
+"""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import typing
+from collections.abc import Callable, ItemsView, Iterator, MutableMapping, ValuesView
+from functools import cached_property
+from operator import itemgetter
+from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
+
+from replog.errors import Rejected
+from replog.state_machine import KEY_BYTES_MAX
+
+from . import keys
+from .annotations import Resolver
+from .context import Frame, current_frame
+from .shapes import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
+
+K = TypeVar("K")
+V = TypeVar("V")
+_I = TypeVar("_I")
+_T = TypeVar("_T")
+
+ORDERED_BYTES_MAX: Final = 180
+"""An index orders values, and the keys of rows with equal values, by this many bytes of their encoding."""
+NAME_BYTES_MAX: Final = 100
+"""The longest prefix of a table or index, which leaves room for a shortened value and key."""
+
+
+class Duplicate(Rejected):
+    """A write would give two rows the same value in a unique index. ``args`` are the index's name and the value."""
+
+
+class RowMigration(NamedTuple):
+    """The conversion of a table's rows from the type ``old`` to their type in version ``to``."""
+
+    to: int
+    old: Any
+    up: Callable[[Any], Any]
+    down: Callable[[Any], Any] | None
+    resolver: Resolver | None = None
+    """Resolves ``old`` if the migration was declared in another class."""
+
+
+class _Codec(NamedTuple):
+    key: Shape
+    restore_key: Callable[[Any], Any]
+    row: Shape
+    is_mutable: bool
+    old_rows: dict[int, Shape]
+    """The row shape before each migration, by the version that it migrates to."""
+
+
+class Table(MutableMapping[K, V], Generic[K, V]):
+    """A mapping in the replicated state, ordered by key. Declare it in a service as ``Table[Key, Row]()``.
+
+    A table can be read inside a query, and also written inside a command. An iterator sees the rows as they were when
+    it was created, so a command may write while it iterates. ``len`` reads the whole table.
+
+    Keys are strings, bytes, numbers, UUIDs, dates, enums or tuples of these, of at most about 480 bytes. Row classes
+    must be frozen. A command that changes a list, set or dict in a row must assign the row again, or it fails.
+
+    Args:
+        name: The name under which the rows are stored. Defaults to the attribute's name.
+    """
+
+    def __init__(self, *, name: str = "") -> None:
+        if name and not name.isidentifier():
+            raise ValueError(f"a table's name must be a Python identifier, not {name!r}")
+        self.name = name
+        self._prefix = b""
+        self._migrations: list[RowMigration] = []
+
+    # --- declarations ---
+
+    def index(self, value_of: Callable[[V], _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]:
+        """Declare a secondary index. Assign the result to an attribute of the same class.
+
+        Args:
+            value_of: Returns a row's indexed value, which has one of the types that keys can have.
+            unique: Raise ``Duplicate`` from a write that would repeat a value. None may repeat.
+            since: The service version that adds the index. Activating that version builds it.
+
+        Raises:
+            TypeError: ``value_of`` is not callable.
+        """
+        if not callable(value_of):
+            raise TypeError(f"index takes a function such as `lambda row: row.owner`, not {value_of!r:.100}")
+        return Index(self, value_of, is_unique=unique, since=since)
+
+    def migrate(self, *, to: int, old: type[_T], up: Callable[[_T], V], down: Callable[[V], _T] | None = None) -> None:
+        """Declare how rows of an earlier version are converted. Call it in the class body, below the table.
+
+        Reads convert rows at once, and the cluster rewrites them in the background once ``to`` is active.
+
+        Args:
+            to: The service version that changes the row type.
+            old: The row type before that version.
+            up: Converts an old row to a new one.
+            down: Converts a new row back. Until ``to`` is active, rows must be stored as the old code stores them. It
+                is not needed if the service names the old class with ``previous=``.
+
+        Raises:
+            ValueError: ``to`` is below 2, or already has a migration.
+            TypeError: The table belongs to another class.
+        """
+        if type(to) is not int or to < 2 or any(migration.to == to for migration in self._migrations):
+            raise ValueError(f"to must be a version of at least 2 that has no migration yet, not {to!r}")
+        if self._prefix:
+            raise TypeError(f"declare the table {self.name} again in the class that migrates it")
+        self._migrations = sorted([*self._migrations, RowMigration(to, old, up, down)], key=itemgetter(0))
+
+    def _attach(self, name: str, resolver: Resolver, annotation: Any) -> None:
+        """Name the table, and remember how to resolve its types."""
+        self.name, self._prefix = name, stored_prefix(f"{name}/")
+        self._resolver, self._annotation = resolver, vars(self).get("__orig_class__", annotation)
+
+    def _inherit_migrations(self, previous: Table[Any, Any]) -> None:
+        """Take over the migrations of the previous class's table, for rows that are several versions old."""
+        inherited = [one._replace(resolver=one.resolver or previous._resolver) for one in previous._migrations]
+        merged = {migration.to: migration for migration in (*inherited, *self._migrations)}
+        self._migrations = sorted(merged.values(), key=itemgetter(0))
+
+    @cached_property
+    def _codec(self) -> _Codec:
+        if not self._prefix:
+            raise RuntimeError("a Table must be declared as a class attribute of a replog.Service or replog.Part")
+        declared = self._annotation
+        types = typing.get_args(self._resolver.evaluate(declared, self.name) if type(declared) is str else declared)
+        if len(types) != 2:
+            raise TypeError(f"the table {self.name} needs a key type and a row type, as in replog.Table[str, int]()")
+        key = self._resolver.shape(types[0], f"the key of the table {self.name}")
+        row = self._resolver.shape(types[1], f"the row of the table {self.name}")
+        for shape in row.walk():
+            if isinstance(shape, Record) and not shape.is_frozen and not isinstance(shape, Keyed):
+                raise TypeError(
+                    f"the table {self.name} stores {shape.name}, which must be frozen: a change to a row that was read "
+                    "would be lost. Use @attrs.frozen, @dataclass(frozen=True) or msgspec.Struct with frozen=True"
+                )
+        is_mutable = any(shape is ANY or {list, set, dict}.intersection(shape.classes) for shape in row.walk())
+        old_rows = {
+            one.to: (one.resolver or self._resolver).shape(one.old, f"the row of {self.name} before version {one.to}")
+            for one in self._migrations
+        }
+        return _Codec(key, keys.restorer(key, f"the key of the table {self.name}"), row, is_mutable, old_rows)
+
+    # --- encoding ---
+
+    def _stored_key(self, key: object) -> bytes:
+        try:
+            self._codec.key.unstructure(key)
+        except Mismatch as error:
+            raise error.of(f"a key of the table {self.name}") from None
+        return self._prefix + keys.encode(key)
+
+    def _key_of(self, stored_key: bytes) -> K:
+        return self._codec.restore_key(keys.decode(stored_key[len(self._prefix) :]))  # type: ignore[no-any-return]
+
+    def _row_shape(self, version: int) -> Shape:
+        """Return the shape in which ``version`` of the service stores rows."""
+        return next((shape for to, shape in self._codec.old_rows.items() if to > version), self._codec.row)
+
+    def _encode_row(self, row: Any, version: int) -> bytes:
+        shape = self._codec.row
+        try:
+            for migration in reversed(self._migrations):
+                if migration.to > version and migration.down is not None:
+                    shape.unstructure(row)
+                    row, shape = migration.down(row), self._codec.old_rows[migration.to]
+            return pack((version, shape.unstructure(row)))
+        except Mismatch as error:
+            raise error.of(f"{self.name}[...]") from None
+
+    def _decode_row(self, data: bytes) -> V:
+        version, plain = unpack(data)
+        row = (self._row_shape(version) if self._migrations else self._codec.row).structure(plain)
+        for migration in self._migrations:
+            if migration.to > version:
+                row = migration.up(row)
+        return row  # type: ignore[no-any-return]
+
+    def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
+        """Decode a row for the application. Remember a mutable row, so that ``check_loans`` can see a change."""
+        row = self._decode_row(data)
+        if self._codec.is_mutable and frame.time_ms is not None:
+            frame.loans.setdefault(stored_key, []).append((self, row, data))
+        return row
+
+    # --- the mapping ---
+
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+    @overload
+    def get(self, key: K, /, default: V) -> V: ...
+    @overload
+    def get(self, key: K, /, default: _T) -> V | _T: ...
+    def get(self, key: K, /, default: Any = None) -> Any:
+        """Return a row.
+
+        Args:
+            key: The row's key.
+            default: What to return if there is no such row.
+        """
+        stored_key, frame = self._stored_key(key), current_frame("a table")
+        data = frame.state.get(stored_key) if len(stored_key) <= KEY_BYTES_MAX else None
+        return default if data is None else self._lend(frame, stored_key, data)
+
+    def __getitem__(self, key: K) -> V:
+        row = self.get(key, self)
+        if row is self:
+            raise KeyError(key)
+        return row  # type: ignore[return-value]
+
+    def __contains__(self, key: object) -> bool:
+        stored_key = self._stored_key(key)
+        return len(stored_key) <= KEY_BYTES_MAX and current_frame("a table").state.get(stored_key) is not None
+
+    def __setitem__(self, key: K, row: V) -> None:
+        stored_key, frame = self._stored_key(key), current_frame("a table")
+        if len(stored_key) > KEY_BYTES_MAX:
+            raise ValueError(
+                f"a key of the table {self.name} must encode to at most {KEY_BYTES_MAX - len(self._prefix)} bytes, not "
+                f"{len(stored_key) - len(self._prefix):,}; store long values in the row"
+            )
+        self._write(frame, stored_key, self._encode_row(row, frame.version))
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._write(current_frame("a table"), self._stored_key(key), None)
+
+    def _write(self, frame: Frame, stored_key: bytes, data: bytes | None) -> None:
+        """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""
+        if frame.time_ms is None:
+            raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
+        state, writes = frame.state, [(stored_key, data)]
+        if indexes := frame.layout.indexes_of(self, frame.version):
+            # Index the rows as they will be read back, so that a later write finds the entries again.
+            old, new = ([] if one is None else [self._decode_row(one)] for one in (state.get(stored_key), data))
+            for index in indexes:
+                writes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
+        for key, value in writes:
+            if value is None:
+                state.delete(key)
+            else:
+                state.put(key, value)
+        if frame.loans:
+            frame.loans.pop(stored_key, None)
+
+    def __iter__(self) -> Iterator[K]:
+        return (self._key_of(stored_key) for stored_key, _ in current_frame("a table").state.scan(self._prefix))
+
+    def __reversed__(self) -> Iterator[K]:
+        return (key for key, _ in self.scan(reverse=True))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in current_frame("a table").state.scan(self._prefix))
+
+    def __bool__(self) -> bool:
+        return any(True for _ in current_frame("a table").state.scan(self._prefix))
+
+    def __repr__(self) -> str:
+        return f"<replog.Table {self.name}>"
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the ``(key, row)`` pairs, in key order."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the rows, in key order."""
+        return _Values(self)
+
+    def setdefault(self, key: K, default: V, /) -> V:
+        """Return a row, after storing it if it is missing.
+
+        Args:
+            key: The row's key.
+            default: The row to store.
+        """
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def clear(self) -> None:
+        """Delete all rows. One command may write at most 65,536 rows and index entries."""
+        for key in self:
+            del self[key]
+
+    def scan(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Iterate over ``(key, row)`` pairs in key order. Rows are read lazily, so ``islice`` makes a cheap page.
+
+        Args:
+            start: The inclusive lower bound. For tuple keys, a shorter tuple is allowed.
+            stop: The exclusive upper bound.
+            prefix: Only keys that start with this string, these bytes, or the items of this tuple.
+            reverse: Iterate in descending order.
+        """
+        frame = current_frame("a table")
+        first, last = (None if bound is None else self._bound(bound) for bound in (start, stop))
+        shared = self._prefix if prefix is None else self.under(prefix).watch_prefix
+        rows = frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse))
+        return ((self._key_of(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
+
+    def _bound(self, bound: object) -> bytes:
+        is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)
+        return self._prefix + keys.encode(bound) if is_partial else self._stored_key(bound)
+
+    # --- watching ---
+
+    @property
+    def watch_prefix(self) -> bytes:
+        """The prefix of the table's keys in the state. With ``decode_change``, it lets ``watch`` take a table."""
+        _ = self._codec
+        return self._prefix
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[K, V | None]:
+        """Decode a change, for ``watch``.
+
+        Args:
+            key: The stored key.
+            value: The stored row, or None for a deletion.
+        """
+        return self._key_of(key), None if value is None else self._decode_row(value)
+
+    def only(self, key: K) -> Selection[K, V]:
+        """Select one row, for ``watch``.
+
+        Args:
+            key: The row's key.
+        """
+        return Selection(self._stored_key(key), self.decode_change)
+
+    def under(self, prefix: str | bytes | tuple[Any, ...]) -> Selection[K, V]:
+        """Select a range of rows, for ``watch``.
+
+        Args:
+            prefix: The string, bytes or tuple items that their keys start with.
+        """
+        self._bound(prefix)
+        return Selection(self._prefix + keys.encode_prefix(prefix), self.decode_change)
+
+
+class Selection(Generic[K, V]):
+    """Some rows of a table, to pass to ``watch``."""
+
+    def __init__(self, watch_prefix: bytes, decode: Callable[[bytes, bytes | None], tuple[K, V | None]]) -> None:
+        self.watch_prefix, self._decode = watch_prefix, decode
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[K, V | None]:
+        """Decode a stored key and its value, which is None for a deletion."""
+        return self._decode(key, value)
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.scan()
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (row for _, row in self._mapping.scan())
+
+
+def check_loans(frame: Frame) -> None:
+    """Raise ``TypeError`` if the command changed a row in place and did not store it."""
+    for stored_key, loans in frame.loans.items():
+        for table, row, data in loans:
+            if table._encode_row(row, frame.version) != table._encode_row(table._decode_row(data), frame.version):
+                raise TypeError(
+                    f"the command changed {table.name}[{table._key_of(stored_key)!r}] in place, which stores nothing; "
+                    "assign the changed row to the table, or change a copy"
+                )
+
+
+def stored_prefix(text: str) -> bytes:
+    if len(prefix := text.encode()) > NAME_BYTES_MAX:
+        raise ValueError(f"the name {text[:-1]} must be shorter than {NAME_BYTES_MAX} bytes")
+    return prefix
+
+
+def _shortened(encoded: bytes) -> bytes:
+    """Replace the end of a long encoding with a hash, so that an index entry fits in a key."""
+    if len(encoded) <= ORDERED_BYTES_MAX:
+        return encoded
+    return encoded[:ORDERED_BYTES_MAX] + hashlib.blake2b(encoded, digest_size=16).digest()
+
+
+class Index(Generic[K, V, _I]):
+    """A secondary index, which each write to its table maintains. ``Table.index`` creates it.
+
+    While a migration builds the index, each lookup reads the whole table instead.
+    """
+
+    def __init__(self, table: Table[K, V], value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
+        if type(since) is not int or since < 1:
+            raise ValueError(f"since must be a version number of at least 1, not {since!r}")
+        self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
+        self.name = ""
+        self._prefix = b""
+
+    def _attach(self, name: str) -> None:
+        self.name, self._prefix = name, stored_prefix(f"{self._table.name}#{name.rpartition('.')[2]}/")
+
+    def _copy_for(self, table: Table[K, V]) -> Index[K, V, _I]:
+        index = copy.copy(self)
+        index._table = table
+        return index
+
+    def __repr__(self) -> str:
+        return f"<replog.Index {self.name}>"
+
+    def find(self, value: _I, *, reverse: bool = False) -> Iterator[tuple[K, V]]:
+        """Iterate over the ``(key, row)`` pairs whose indexed value equals ``value``, in key order.
+
+        Args:
+            value: The value to look for.
+            reverse: Iterate in descending order.
+        """
+        return self._rows(self._position(value), None, None, reverse)
+
+    def scan(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Iterate over ``(key, row)`` pairs in order of their indexed values.
+
+        Only the first 180 bytes of a value count for the order and the bounds.
+
+        Args:
+            start: The inclusive lower bound of the values. For tuples, a shorter tuple is allowed.
+            stop: The exclusive upper bound of the values.
+            prefix: Only values that start with this string, these bytes, or the items of this tuple.
+            reverse: Iterate in descending order.
+        """
+        first, last = (None if bound is None else self._position(bound) for bound in (start, stop))
+        shared = b"" if prefix is None else keys.encode_prefix(prefix)[:ORDERED_BYTES_MAX]
+        return self._rows(self._prefix + shared, first, last, reverse)
+
+    def _position(self, value: object) -> bytes:
+        try:
+            return self._prefix + _shortened(keys.encode(value))
+        except TypeError as error:
+            raise TypeError(f"the index {self.name}: {error}") from None
+
+    def _entry(self, key: bytes, row: V) -> bytes:
+        """Return the entry of a row. ``key`` is its encoded key."""
+        return self._position(self._value_of(row)) + _shortened(key)
+
+    def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
+        frame = current_frame("an index")
+        if not self._prefix:
+            raise RuntimeError("an index must be assigned to a class attribute of its service or part")
+        table: Table[K, V] = frame.layout.tables[self._table.name]
+        stored_keys = (table._prefix + key for key in self._keys(frame, prefix, start, stop, bool(reverse)))
+        found = ((stored_key, frame.state.get(stored_key)) for stored_key in stored_keys)
+        return ((table._key_of(key), table._lend(frame, key, data)) for key, data in found if data is not None)
+
+    def _keys(
+        self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Iterate over the encoded row keys of a range of entries."""
+        if frame.layout.is_complete(self, frame):
+            return (key for _, key in frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
+        table = frame.layout.tables[self._table.name]
+        rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
+        entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
+        wanted = [
+            (at, key) for at, key in entries if at.startswith(prefix) and (start or b"") <= at < (stop or b"\xff")
+        ]
+        return (key for _, key in sorted(wanted, reverse=reverse))
+
+    def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
+        """Return the writes that replace the entry of a row. ``old`` and ``new`` each hold one row or none."""
+        before, after = [self._entry(key, row) for row in old], [self._entry(key, row) for row in new]
+        if before == after:
+            return []
+        value = self._value_of(new[0]) if new and self._is_unique else None
+        if value is not None and any(other != key for other in self._keys(frame, self._position(value))):
+            raise Duplicate(self.name, value)
+        return [*((entry, None) for entry in before), *((entry, key) for entry in after)]

@@ -1,0 +1,127 @@
+"""A workload that derives a service's calls from its type annotations.
+
+Values come from small pools, so that calls often meet on the same keys and ids. A value outside the pool's usual range,
+such as a negative number or an empty string, appears now and then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from random import Random
+from typing import Any, Final
+from uuid import UUID
+
+from replog.errors import ConfigError
+from replog.service import shapes
+from replog.service.methods import Method
+from replog.service.service import Service
+from replog.service.shapes import Shape, pack
+
+_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
+"""The log time at which a simulation starts."""
+_POOLS: Final[Mapping[type, tuple[Sequence[Any], Sequence[Any]]]] = {
+    type(None): ([None], [None]),
+    bool: ([False, True], [False, True]),
+    int: ([1, 1, 2, 2, 3, 4, 5], [0, 0, -1, 7, 10, 100, 1000]),
+    float: ([0.5, 1.0, 2.5], [0.0, -1.0, 1e9]),
+    Decimal: ([Decimal(1), Decimal("2.50"), Decimal(10)], [Decimal(0), Decimal(-1), Decimal("0.001")]),
+    str: (["a", "b", "c"], ["", "ab", "a/b", "é"]),
+    bytes: ([b"a", b"b", b"c"], [b"", b"\x00", b"\xff"]),
+    UUID: ([UUID(int=number) for number in (1, 2, 3)], [UUID(int=0)]),
+    timedelta: ([timedelta(seconds=seconds) for seconds in (0.2, 0.5, 2)], [timedelta(hours=1)]),
+    datetime: ([_START + timedelta(seconds=seconds) for seconds in (1, 3, 10)], [_START - timedelta(days=1)]),
+    date: ([date(2025, 12, day) for day in (1, 2, 3)], [date(2000, 2, 29)]),
+    time: ([time(9), time(17, 30)], [time(0)]),
+}
+"""The usual and the unusual values of each scalar type."""
+_UNUSUAL_RATE: Final = 0.2
+_DEPTH_MAX: Final = 4
+_ATTEMPTS_MAX: Final = 200
+
+
+class ServiceWorkload:
+    """Random calls of a service's commands and queries. Methods whose names start with an underscore are not called.
+
+    The simulator uses it for every ``Service``. To choose the values, return one from ``sim_workload()`` in the
+    service's module.
+
+    Args:
+        service: The class of the service.
+        values: The values to choose from, by the name of a parameter or field, such as ``{"amount": range(1, 100)}``.
+    """
+
+    def __init__(self, service: type[Service], values: Mapping[str, Sequence[Any]] | None = None) -> None:
+        self.name = f"{service.__module__}:{service.__qualname__}"
+        self._service, self._values = service, values or {}
+        methods = service._replog_layout.methods
+        public = [method for name, method in methods.items() if not name.rpartition(".")[2].startswith("_")]
+        self._commands = [method for method in public if method.is_command]
+        self._queries = [method for method in public if not method.is_command]
+        if not self._commands:
+            raise ConfigError(f"{self.name} has no public @replog.command, so there is nothing to simulate.")
+
+    def machine(self) -> Service:
+        """Return a new instance of the service."""
+        return self._service()
+
+    def command(self, random: Random, client: int, number: int) -> bytes:
+        """Return a call of a random command. The service ignores the two numbers that make it unique."""
+        return pack((*self._call(random, self._commands), client, number))
+
+    def query(self, random: Random, client: int) -> bytes:
+        """Return a call of a random query. For a service without queries, ask for its list of methods."""
+        return pack(self._call(random, self._queries) if self._queries else ("?methods", {}))
+
+    def _call(self, random: Random, methods: Sequence[Method]) -> tuple[str, dict[str, Any]]:
+        for _ in range(_ATTEMPTS_MAX):
+            method = random.choice(methods)
+            try:
+                given = {
+                    name: self._named(random, name, shape, 0)
+                    for name, shape in method.parameters.items()
+                    if name in method.required or random.random() < 0.5
+                }
+            except Exception as error:  # a record's validator has refused a value
+                failure = error
+                continue
+            try:
+                return method.name, method.unstructure(given)
+            except TypeError as error:
+                raise ConfigError(f"the values of the workload do not fit {self.name}: {error}.") from None
+        raise ConfigError(
+            f"no valid arguments were found for {self.name} ({failure!r}); in its module, define sim_workload() to "
+            "return replog.sim.ServiceWorkload(TheService, values={'field': [...]})."
+        )
+
+    def _named(self, random: Random, name: str, shape: Shape, depth: int) -> Any:
+        return random.choice(self._values[name]) if name in self._values else self._value(random, shape, depth)
+
+    def _value(self, random: Random, shape: Shape, depth: int) -> Any:
+        def inner(part: Shape) -> Any:
+            return self._value(random, part, depth + 1)
+
+        count = range(random.randint(0, 3) if depth < _DEPTH_MAX else 0)
+        match shape:
+            case shapes.Nullable():
+                return inner(shape.parts[0]) if count else None
+            case shapes.Union():
+                return inner(random.choice(shape.parts))
+            case shapes.Choice():
+                return random.choice(shape.values)
+            case shapes.Items():
+                return shape.classes[0]([inner(shape.parts[0]) for _ in count])
+            case shapes.Fixed():
+                return tuple(map(inner, shape.parts))
+            case shapes.Pairs():
+                return {inner(shape.parts[0]): inner(shape.parts[1]) for _ in count}
+            case shapes.Record():
+                fields = [field for field in shape.fields if field.is_required or random.random() < 0.5]
+                return shape.classes[0](
+                    **{field.alias: self._named(random, field.name, field.shape, depth + 1) for field in fields}
+                )
+            case shapes.Dynamic():
+                return inner(random.choice((shapes.STR, shapes.INT)))
+        usual, unusual = _POOLS[shape.classes[0]]
+        return random.choice(unusual if random.random() < _UNUSUAL_RATE else usual)

@@ -1,0 +1,187 @@
+"""Checks a service's invariants after every command of a simulation, and shrinks a failure to a short example.
+
+A service sees the faults of a cluster in only three ways: as the order of its commands, as the log time between them,
+and as restarts. A failure is therefore replayed as such steps in a ``Sandbox``, and steps are removed for as long as it
+still occurs (delta debugging: Zeller and Hildebrandt, IEEE TSE 2002).
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from replog import testing
+from replog.apply.applier import Applier
+from replog.apply.sessions import SessionOptions
+from replog.errors import CommandFailed
+from replog.paxos.ballot import Slot
+from replog.service.methods import decode_request
+from replog.service.service import Service
+from replog.service.shapes import pack
+from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
+from replog.storage.state.memory_store import MemoryStateStore
+
+RESTART: Final = "restart"
+Step = bytes | timedelta | str
+"""A command, a pause, or ``RESTART``."""
+
+PAUSE_MAX: Final = timedelta(minutes=1)
+"""Clock faults can move log time by years, through which a ``Sandbox`` would run every periodic timer."""
+STEPS_RUN_MAX: Final = 200_000
+"""The effort after which shrinking settles for what it has."""
+
+
+class Replay(StateMachine):
+    """Replays a simulation's log on a service. It records the commands, and checks the invariants after each.
+
+    Attributes:
+        violation: The first violated invariant, or "".
+    """
+
+    def __init__(self, new_service: Callable[[], Service], options: SessionOptions, log: Sequence[bytes]) -> None:
+        self._new_service, self._service = new_service, new_service()
+        self._replog_versions = version_range(self._service)
+        self.violation = ""
+        self._steps: list[Step] = []
+        self._start_ms = self._time_ms = 0
+        applier = Applier(self, MemoryStateStore(), options)
+        for slot, value in enumerate(log, 1):
+            if not self.violation:
+                applier.apply(Slot(slot), value)
+
+    def apply(self, state: Any, command: Command) -> bytes:
+        if not self.violation:
+            if self._start_ms and command.time_ms > self._time_ms:
+                self._steps.append(min(timedelta(milliseconds=command.time_ms - self._time_ms), PAUSE_MAX))
+            self._start_ms, self._time_ms = self._start_ms or command.time_ms, command.time_ms
+            self._steps += [command.payload] if command.session else []
+        reply = self._service.apply(state, command)
+        self.violation = self.violation or "; ".join(self._service.violations(state))
+        return reply
+
+    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+        return self._service.migrate_step(state, migration)
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        return self._service.query(view, request)
+
+    def example(self) -> str:
+        """Return a short program that shows what is wrong with the service, or "" if the log shows nothing."""
+        start = datetime.fromtimestamp(max(1, self._start_ms // 1000), UTC)
+        shrinker = _Shrinker(self._new_service, start)
+        with_restarts: list[Step] = []
+        for step in self._steps:
+            with_restarts += [RESTART, step] if isinstance(step, bytes) else [step]
+        with _timer_failures_unlogged():
+            steps = next((steps for steps in (self._steps, with_restarts) if shrinker.failure(steps)), None)
+            if steps is None:
+                return ""
+            steps = shrinker.shrink(steps)
+            failure = shrinker.failure(steps) or "the failure does not occur in every run"
+        name = type(self._service).__name__
+        lines = [f"sandbox = Sandbox({name}(), now=datetime.fromisoformat({start.isoformat()!r}))"]
+        lines += [*map(self._source, steps), f"# {failure}"]
+        return "".join(f"\n    {line}" for line in lines)
+
+    def _source(self, step: Step) -> str:
+        if isinstance(step, str):
+            return "sandbox.restart()"
+        if isinstance(step, timedelta):
+            return f"sandbox.advance(timedelta(seconds={step.total_seconds()}))"
+        try:
+            request = decode_request(step)
+            method = self._service._replog_layout.methods[request.method]
+            given = method.structure(request.arguments)
+        except (ValueError, TypeError, KeyError):
+            return f"sandbox.submit({step!r})"
+        arguments = [f"{name}={_literal(given[name])}" for name in method.signature.parameters if name in given]
+        return f"sandbox.call({', '.join([f'{type(self._service).__name__}.{method.name}', *arguments])})"
+
+
+def _literal(value: object) -> str:
+    if isinstance(value, enum.Enum):
+        return f"{type(value).__name__}.{value.name}"
+    return repr(value).replace("datetime.", "") if type(value).__module__ == "datetime" else repr(value)
+
+
+@contextmanager
+def _timer_failures_unlogged() -> Iterator[None]:
+    logger = logging.getLogger(testing.__name__)
+    was_disabled, logger.disabled = logger.disabled, True
+    try:
+        yield
+    finally:
+        logger.disabled = was_disabled
+
+
+class _Shrinker:
+    def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
+        self._new_service, self._start = new_service, start
+        self._steps_run = 0
+
+    def failure(self, steps: Sequence[Step]) -> str:
+        """Run the steps, and again without restarts. Return the violated invariant or the divergence, or ""."""
+        try:
+            digests = {self._digest(steps), self._digest([step for step in steps if step != RESTART])}
+        except testing.InvariantViolated as violation:
+            return str(violation)
+        other = "a replica that does not restart" if RESTART in steps else "another replica"
+        return f"{other} gets different writes or replies" if len(digests) > 1 else ""
+
+    def _digest(self, steps: Sequence[Step]) -> bytes:
+        self._steps_run += len(steps)
+        sandbox = testing.Sandbox(self._new_service(), now=self._start)
+        for step in steps:
+            if isinstance(step, bytes):
+                with suppress(CommandFailed):
+                    sandbox.submit(step)
+            elif isinstance(step, timedelta):
+                sandbox.advance(step)
+            else:
+                sandbox.restart(self._new_service())
+        return sandbox.digest
+
+    def shrink(self, steps: list[Step]) -> list[Step]:
+        """Return failing steps of which no step, and no optional argument, can be left out."""
+        while True:
+            before = steps
+            size = len(steps)
+            while size := size // 2:
+                for end in range(len(steps), 0, -size):
+                    steps = self._if_failing([*steps[: max(0, end - size)], *steps[end:]], steps)
+            for position in range(len(steps)):
+                for simpler in _without_one_argument(steps[position]):
+                    steps = self._if_failing([*steps[:position], simpler, *steps[position + 1 :]], steps)
+            steps = self._if_failing(_pauses_joined(steps), steps)
+            if steps == before:
+                return steps
+
+    def _if_failing(self, candidate: list[Step], otherwise: list[Step]) -> list[Step]:
+        is_new = candidate != otherwise and self._steps_run < STEPS_RUN_MAX
+        return candidate if is_new and self.failure(candidate) else otherwise
+
+
+def _without_one_argument(step: Step) -> list[Step]:
+    """Return variants of a command. Leaving out a required argument makes it fail, so such a variant is not kept."""
+    try:
+        request = decode_request(step) if isinstance(step, bytes) else None
+    except ValueError:
+        request = None
+    if request is None:
+        return []
+    given = request.arguments
+    return [pack((request.method, {name: given[name] for name in given if name != left_out})) for left_out in given]
+
+
+def _pauses_joined(steps: Sequence[Step]) -> list[Step]:
+    joined: list[Step] = []
+    for step in steps:
+        if joined and isinstance(step, timedelta) and isinstance(last := joined[-1], timedelta):
+            joined[-1] = last + step
+        else:
+            joined.append(step)
+    return joined

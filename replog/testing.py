@@ -1,0 +1,214 @@
+"""``Sandbox`` runs a state machine in memory, synchronously, with a clock that the test moves.
+
+It uses the production applier, so encodings, rollback, limits, timers and versions behave as on a cluster.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from types import TracebackType
+from typing import Any, Final
+
+import msgspec
+
+from .apply.applier import Applier
+from .apply.executor import Outcome
+from .apply.outcomes import Replies, SessionOpened
+from .apply.submissions import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
+from .apply.versions import NEWEST_CLUSTER_VERSION
+from .client.call import Receipt
+from .client.typed_calls import BlockingCalls
+from .errors import CommandFailed, error_text
+from .paxos.ballot import Slot
+from .paxos.values import Batch, encode_value
+from .state_machine import Command, Migration, StateMachine, StateView, version_range
+from .storage.state.memory_store import MemoryStateStore
+
+__all__ = ["InvariantViolated", "Sandbox"]
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_SESSION_KEY: Final = b"replog's sandbox"
+_SLOTS_AT_ONE_TIME_MAX: Final = 20_000
+
+
+class InvariantViolated(AssertionError):
+    """A state machine's invariants do not hold after a command, timer or migration in a ``Sandbox``."""
+
+
+class _Observed(StateMachine):
+    """Wraps a state machine and keeps its exceptions, of which the applier keeps only the text."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.machine, self._replog_versions = machine, version_range(machine)
+        self.failures: dict[tuple[int, int], tuple[BaseException, TracebackType | None]] = {}
+        """The exceptions of the current slot, by session and offset. A migration step has the session -1."""
+
+    def apply(self, state: Any, command: Command) -> bytes:
+        try:
+            return self.machine.apply(state, command)
+        except BaseException as error:
+            self.failures[command.session, command.offset] = error, error.__traceback__
+            raise
+
+    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+        try:
+            return self.machine.migrate_step(state, migration)
+        except BaseException as error:
+            self.failures[-1, 0] = error, error.__traceback__
+            raise
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        return self.machine.query(view, request)
+
+    def violations(self, view: StateView) -> Iterable[str]:
+        return self.machine.violations(view)
+
+    def check_state(self, view: StateView, description: bytes | None) -> bytes | None:
+        return self.machine.check_state(view, description)
+
+
+class Sandbox(BlockingCalls):
+    """One replica in memory, for unit tests. It has the ``call``, ``submit`` and ``query`` of a blocking client.
+
+    The invariants are checked after every command and timer. If a method raises an exception other than ``Rejected``,
+    the caller gets ``CommandFailed``, whose ``__cause__`` is that exception with its traceback.
+
+    Args:
+        machine: An instance of a ``Service`` or of any other ``StateMachine``.
+        now: The initial log time, with a time zone. Defaults to the start of 2030 in UTC.
+        version: The version that is active at first. Defaults to the newest that the class has.
+
+    Attributes:
+        timer_failures: The exceptions that timers have raised. As on a cluster, they are logged and not raised.
+    """
+
+    def __init__(self, machine: StateMachine, *, now: datetime | None = None, version: int | None = None) -> None:
+        now = datetime(2030, 1, 1, tzinfo=UTC) if now is None else now
+        if not isinstance(now, datetime) or now.utcoffset() is None or now < _EPOCH + _MILLISECOND:
+            raise ValueError(f"now must be a datetime with a time zone, after 1970, not {now!r:.100}")
+        self.timer_failures: list[BaseException] = []
+        self._store, self._time_ms = MemoryStateStore(), (now - _EPOCH) // _MILLISECOND
+        self._session = self._sequence = 0
+        self._start(machine)
+        self._apply(FoundCluster(NEWEST_CLUSTER_VERSION, version or version_range(machine)[1]))
+
+    def _start(self, machine: StateMachine) -> None:
+        if not isinstance(machine, StateMachine):
+            raise TypeError(f"machine must be an instance of a state machine, as in Flags(), not {machine!r:.100}")
+        observed = _Observed(machine)
+        self._applier, self._observed = Applier(observed, self._store), observed
+
+    @property
+    def now(self) -> datetime:
+        """Log time. Only ``advance`` moves it."""
+        return _EPOCH + self._time_ms * _MILLISECOND
+
+    @property
+    def digest(self) -> bytes:
+        """A hash of all writes and replies so far. Replicas that ran the same commands must have the same digest."""
+        return self._applier.digest
+
+    def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:
+        """Run a command given as bytes. ``timeout`` is accepted for compatibility with clients, and ignored."""
+        if type(payload) is not bytes:
+            raise TypeError(f"payload must be bytes, not {type(payload).__name__}")
+        for _, opened, _ in self._apply(OpenSession(_SESSION_KEY)):  # the last session may have expired
+            if isinstance(opened, SessionOpened) and opened.session != self._session:
+                self._session, self._sequence = opened.session, 0
+        self._sequence += 1
+        outcomes = self._apply(Commands(self._session, self._sequence, self._sequence, [payload], _SESSION_KEY))
+        replies = next(message for key, message, _ in outcomes if key == _SESSION_KEY)
+        assert isinstance(replies, Replies), replies
+        slot, offset, reply = replies.slot, replies.first_offset, replies.replies[0]
+        if replies.failed:
+            text = reply.decode(errors="replace")
+            failed = CommandFailed(
+                f"the command failed, its writes undone: {text}", slot=slot, offset=offset, text=text
+            )
+            raise failed from self._failure(self._session, offset)
+        self._check_invariants()
+        return Receipt(reply, slot, offset, None, self._session, self._sequence)
+
+    def query(self, request: bytes, **options: object) -> bytes:
+        """Run a query given as bytes. A client's ``options``, such as ``consistency``, are accepted and ignored."""
+        try:
+            return self._applier.query(request)
+        except Exception as error:
+            text = error_text(error).decode()
+            raise CommandFailed(f"the query failed: {text}", text=text) from error
+
+    def advance(self, duration: timedelta) -> None:
+        """Move log time forward, and run each timer at its own time, including those that other timers set.
+
+        Args:
+            duration: How far to move. With ``timedelta(0)``, only the timers that are already due run.
+        """
+        if not isinstance(duration, timedelta):
+            raise TypeError(f"duration must be a datetime.timedelta, not {type(duration).__name__}")
+        if duration < timedelta(0):
+            raise ValueError(f"log time cannot move backwards, by {-duration}")
+        end_ms, repeats = self._time_ms - -duration // _MILLISECOND, 0
+        while (due_ms := self._applier.next_timer_ms) is not None and due_ms <= end_ms:
+            repeats = repeats + 1 if due_ms <= self._time_ms else 0
+            if repeats > _SLOTS_AT_ONE_TIME_MAX:
+                raise RuntimeError("a timer keeps setting itself without a delay, so log time cannot advance")
+            self._time_ms = max(self._time_ms, due_ms)
+            self._apply()
+            self._check_invariants()
+        self._time_ms = end_ms
+
+    def restart(self, machine: StateMachine | None = None) -> None:
+        """Restart the replica on its stored state, optionally with other code. The active version stays the same.
+
+        Args:
+            machine: The state machine to start. Defaults to a new instance of the current class.
+
+        Raises:
+            SchemaChanged: The new code would reinterpret the stored rows.
+        """
+        if self._applier.begin_flush():
+            self._applier.flush()
+            self._applier.end_flush()
+        self._start(type(self._observed.machine)() if machine is None else machine)
+
+    def upgrade(self, machine: StateMachine | None = None) -> None:
+        """Activate the newest version of the state machine, and run its migration to the end.
+
+        Args:
+            machine: New code to restart with first.
+
+        Raises:
+            CommandFailed: A migration step raised an exception.
+        """
+        if machine is not None:
+            self.restart(machine)
+        version = version_range(self._observed)[1]
+        self._apply(ActivateMachine(version, 1))
+        while (progress := self._applier.versions.migration) is not None:
+            if progress.error:
+                failed = CommandFailed(f"the migration failed: {progress.error}", text=progress.error)
+                raise failed from self._failure(-1, 0)
+            self._apply(MigrateStep(version, progress.steps))
+        self._check_invariants()
+
+    def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
+        """Apply one slot, which first runs the timers that are due."""
+        self._observed.failures.clear()
+        batch = Batch(self._time_ms, [msgspec.msgpack.encode(submission) for submission in submissions])
+        outcomes = self._applier.apply(Slot(self._applier.applied_through + 1), encode_value(batch))
+        for session, offset in self._observed.failures:
+            if session == 0 and (error := self._failure(session, offset)) is not None:
+                self.timer_failures.append(error)
+                logging.getLogger(__name__).error("a timer failed, and its writes were undone", exc_info=error)
+        return outcomes
+
+    def _failure(self, session: int, offset: int) -> BaseException | None:
+        error, traceback = self._observed.failures.get((session, offset), (None, None))
+        return error and error.with_traceback(traceback)
+
+    def _check_invariants(self) -> None:
+        if found := self._applier.violations():
+            raise InvariantViolated("; ".join(found))

@@ -1,0 +1,199 @@
+"""Values are validated against their annotations, survive a round trip, and have one encoding."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import random
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from uuid import UUID, uuid4
+
+import attrs
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from replog.service.annotations import Resolver
+from replog.service.shapes import Mismatch, pack, unpack
+
+T = TypeVar("T")
+UserId = NewType("UserId", int)
+
+
+class Color(enum.Enum):
+    RED = 1
+    GREEN = "g"
+
+
+class Access(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+@attrs.frozen
+class Line:
+    sku: str
+    _count: int = 1
+    tags: frozenset[str] = attrs.Factory(frozenset)
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Tree:
+    color: Color
+    children: tuple[Tree, ...] = ()
+    weight: float = 0.0
+
+
+class Price(msgspec.Struct, frozen=True):
+    amount: Decimal = Decimal(0)
+    notes: list[str] = []
+
+
+@dataclasses.dataclass(frozen=True)
+class Page(Generic[T]):
+    items: list[T]
+
+
+class Point(NamedTuple):
+    x: int
+    y: int = 0
+
+
+class Options(TypedDict, total=False):
+    depth: int
+
+
+DECIMALS = st.decimals(allow_nan=False)
+LINES = st.builds(Line, st.text(), st.integers(0, 2), st.frozensets(st.text(max_size=2)))
+TREES = st.recursive(
+    st.builds(Tree, color=st.sampled_from(Color), weight=st.sampled_from([0.0, -0.0, 1.5])),
+    lambda trees: st.builds(Tree, color=st.just(Color.RED), children=st.lists(trees, max_size=2).map(tuple)),
+    max_leaves=4,
+)
+VALUES: list[tuple[Any, st.SearchStrategy[Any]]] = [
+    *((hint, st.from_type(hint)) for hint in (bool, str, bytes, UUID, date, datetime, time, timedelta, Color)),
+    (int, st.integers() | st.sampled_from([2**64, -(2**63) - 1, 10**40])),
+    (Annotated[UserId, "note"], st.integers()),
+    (Access, st.sampled_from([Access(0), Access.READ | Access.WRITE])),
+    (Literal[1, True, "a", None], st.sampled_from([1, True, "a", None])),
+    (Line, LINES),
+    (Tree, TREES),
+    (Price, st.builds(Price, DECIMALS | st.just(Decimal("0.00")), st.lists(st.text()))),
+    (Page[Point], st.builds(Page, st.lists(st.builds(Point, st.integers(), st.integers())))),
+    (Options, st.fixed_dictionaries({}, optional={"depth": st.integers()})),
+    (Line | Tree | float | int | bool | None, LINES | TREES | st.sampled_from([1.0, 1, True, None])),
+    (dict[tuple[int, str], set[date]], st.dictionaries(st.tuples(st.integers(), st.text()), st.sets(st.dates()))),
+    (Any, st.recursive(st.none() | DECIMALS | st.text(), lambda one: st.lists(one) | st.tuples(one), max_leaves=4)),
+]
+
+
+def encode(hint: Any, value: object) -> bytes:
+    return pack(Resolver(globals()).shape(hint, "value").unstructure(value))
+
+
+def decode(hint: Any, data: bytes, *, is_strict: bool = False) -> Any:
+    return Resolver(globals(), is_strict=is_strict).shape(hint, "value").structure(unpack(data))
+
+
+@pytest.mark.parametrize(("hint", "values"), VALUES, ids=[str(hint) for hint, _ in VALUES])
+@settings(derandomize=True, max_examples=25)
+@given(data=st.data())
+def test_a_value_survives_a_round_trip(hint: Any, values: st.SearchStrategy[Any], data: st.DataObject) -> None:
+    value = data.draw(values)
+    decoded = decode(hint, encode(hint, value))
+    assert (decoded, type(decoded)) == (value, type(value))
+    assert encode(hint, decoded) == encode(hint, value)
+
+
+def test_a_value_that_only_compares_equal_to_the_default_is_kept() -> None:
+    assert str(decode(Price, encode(Price, Price(Decimal("0.00")))).amount) == "0.00"
+    assert str(decode(Tree, encode(Tree, Tree(color=Color.RED, weight=-0.0))).weight) == "-0.0"
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_order_of_insertion_does_not_change_the_encoding(seed: int) -> None:
+    draw = random.Random(seed)
+    items = [(draw.randrange(1000) * 64, "x" * draw.randrange(3)) for _ in range(20)]
+
+    def encodings() -> list[bytes]:
+        order = draw.sample(items, len(items))
+        numbers = [number for number, _ in order]
+        return [
+            encode(set[int], set(numbers)),
+            encode(Mapping[tuple[int, str], frozenset[int]], dict.fromkeys(order, frozenset(numbers))),
+            encode(Any, {item: set(numbers) for item in order}),
+        ]
+
+    assert encodings() == encodings()
+
+
+def test_field_order_class_kind_and_added_defaults_do_not_change_the_encoding() -> None:
+    @dataclasses.dataclass(frozen=True)
+    class Later:
+        y: int
+        x: int
+        note: str = ""
+        history: list[int] = dataclasses.field(default_factory=list)
+        labels: tuple[str, ...] = dataclasses.field(default_factory=lambda: ("new",))
+        price: Price = dataclasses.field(default_factory=Price)
+
+    assert encode(Later, Later(2, 1)) == encode(Point, Point(1, 2)) == b"\x82\xa1x\x01\xa1y\x02"
+
+
+def test_a_default_that_varies_is_always_stored_and_never_computed_by_a_replica() -> None:
+    @attrs.frozen
+    class Event:
+        id: UUID = attrs.Factory(uuid4)
+        day: date = attrs.Factory(date.today)
+
+    assert unpack(encode(Event, Event())).keys() == {"id", "day"}
+    with pytest.raises(TypeError, match="needs the field day"):
+        decode(Event, pack({}))
+
+
+def test_only_a_strict_decoder_refuses_unknown_fields() -> None:
+    data = pack({"items": [{"x": 1, "z": 2}]})
+    assert decode(Page[Point], data) == Page([Point(1)])
+    with pytest.raises(TypeError, match="no field z"):
+        decode(Page[Point], data, is_strict=True)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "path"),
+    [
+        (int, "5", ""),
+        (int, True, ""),
+        (int, 1.0, ""),
+        (str, None, ""),
+        (bytes, "a", ""),
+        (Decimal, 1.5, ""),
+        (date, datetime(2030, 1, 1), ""),
+        (Color, "g", ""),
+        (Literal[1], True, ""),
+        (Sequence[str], "abc", ""),
+        (tuple[int, int], (1,), ""),
+        (int | str, b"", ""),
+        (Line, {"sku": "a"}, ""),
+        (Line, attrs.make_class("Longer", ["extra"], bases=(Line,), kw_only=True, frozen=True)(sku="a", extra=1), ""),
+        (Options, {"other": 1}, ""),
+        (Any, object(), ""),
+        (dict[str, list[Line]] | None, {"k": [Line("a"), Line(5)]}, "['k'][1].sku"),  # type: ignore[arg-type]
+    ],
+)
+def test_a_value_of_another_type_is_refused_and_located(hint: Any, value: object, path: str) -> None:
+    with pytest.raises(Mismatch) as raised:
+        encode(hint, value)
+    assert raised.value.path == path
+
+
+@pytest.mark.parametrize("hint", [object, socket.socket, Callable[[], int], list[complex], type[int], T, Page[set]])
+def test_an_unsupported_annotation_names_its_field(hint: Any) -> None:
+    outer = dataclasses.make_dataclass("Outer", [("inner", hint), ("last", complex)])
+    field = "last" if hint == Page[set] else "inner"
+    with pytest.raises(TypeError, match=rf"Outer\.{field} has the unsupported type"):
+        Resolver({}).shape(outer, "value")

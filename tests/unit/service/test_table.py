@@ -1,0 +1,113 @@
+"""Tables behave like sorted dictionaries, and indexes agree with their tables."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+import pytest
+
+import replog
+from replog.testing import Sandbox
+
+
+@attrs.frozen
+class User:
+    email: str | None
+    age: int
+
+
+class Tables(replog.Service):
+    users = replog.Table[tuple[str, int], User]()
+    by_email = users.index(lambda user: user.email, unique=True)
+    by_age = users.index(lambda user: (user.age // 10, user.age))
+    lists = replog.Table[str, list[int]]()
+    lists_too = replog.Table[str, None]()
+
+
+def run(body: Callable[[Tables], object]) -> None:
+    """Run ``body`` as a command, and raise what it raises."""
+
+    class Running(Tables):
+        @replog.command
+        def run(self) -> None:
+            body(self)
+
+    try:
+        Sandbox(Running()).call(Running.run)
+    except replog.CommandFailed as failed:
+        raise failed.__cause__ from None  # type: ignore[misc]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_table_and_its_indexes_follow_a_model(seed: int) -> None:
+    draw = random.Random(seed)
+
+    def body(self: Tables) -> None:
+        model: dict[tuple[str, int], User] = {}
+        for _ in range(150):
+            key = (draw.choice(["a", "ab", "b"]), draw.randint(-3, 3))
+            user = User(draw.choice([None, *"uvwxyz", "long" * 200, "long" * 200 + "er"]), draw.randint(-15, 25))
+            if draw.random() < 0.3:
+                assert self.users.pop(key, None) == model.pop(key, None)
+            elif user.email and any(other.email == user.email and at != key for at, other in model.items()):
+                with pytest.raises(replog.Duplicate):
+                    self.users[key] = user
+            else:
+                self.users[key] = model[key] = user
+            rows = sorted(model.items(), key=lambda row: row[0])
+            assert list(self.users.items()) == rows
+            assert (len(self.users), bool(self.users), key in self.users) == (len(model), bool(model), key in model)
+            assert list(self.users.scan(prefix=("a",))) == [row for row in rows if row[0][0] == "a"]
+            between = [row for row in reversed(rows) if ("ab",) <= row[0] < key]
+            assert list(self.users.scan(start=("ab",), stop=key, reverse=True)) == between
+            assert list(self.by_email.find(user.email)) == [row for row in rows if row[1].email == user.email]
+            by_age = sorted(rows, key=lambda row: row[1].age)
+            assert list(self.by_age.scan(start=(-1,), stop=(1, 15))) == [r for r in by_age if -10 <= r[1].age < 15]
+            assert list(self.by_age.scan(prefix=(0,))) == [row for row in by_age if 0 <= row[1].age < 10]
+        self.users.clear()
+        assert not [*self.users, *self.by_age.scan(), *self.by_email.scan()]
+
+    run(body)
+
+
+def test_none_is_a_row_and_a_table_does_not_see_one_with_a_longer_name() -> None:
+    def body(self: Tables) -> None:
+        self.lists_too["a"] = None
+        assert (dict(self.lists_too), dict(self.lists)) == ({"a": None}, {})
+        assert self.lists.get("k" * 1000) is None
+
+    run(body)
+
+
+def test_a_changed_row_must_be_stored_again() -> None:
+    def stored(self: Tables) -> None:
+        self.lists["a"] = [1]
+        self.lists["a"] += [2]
+        numbers = self.lists["a"]
+        numbers.append(3)
+        self.lists["a"] = numbers
+        assert self.lists["a"] == [1, 2, 3]
+
+    run(stored)
+    with pytest.raises(TypeError, match=r"changed lists\['a'\] in place"):
+        run(lambda self: self.lists.setdefault("a", []).append(1))
+
+
+@pytest.mark.parametrize(
+    ("body", "error", "message"),
+    [
+        (lambda self: self.lists["a"], KeyError, "a"),
+        (lambda self: self.lists.__delitem__("a"), KeyError, "a"),
+        (lambda self: self.lists.get(1), TypeError, "a key of the table lists must be str"),
+        (lambda self: self.lists.scan(start=1), TypeError, "a key of the table lists must be str"),
+        (lambda self: self.lists.update(a=["1"]), TypeError, r"lists\[...\]\[0\] must be int"),
+        (lambda self: self.lists.update({"k" * 1000: []}), ValueError, "at most 494 bytes"),
+        (lambda self: self.by_age.find([1]), TypeError, "the index by_age"),
+    ],
+)
+def test_misuse_is_reported(body: Any, error: type[Exception], message: str) -> None:
+    with pytest.raises(error, match=message):
+        run(body)

@@ -43,10 +43,7 @@ def logged_events() -> dict[str, set[str]]:
     """Return the levels of each event: those of logger calls, of the connection log and of the core's notices."""
     events = defaultdict(set)
     for path in files("replog"):
-        source = path.read_text()
-        if not any(word in source for word in ("structlog", "Logger", "EventLog", "LinkLog", "node.log.")):
-            continue
-        for node in ast.walk(ast.parse(source)):
+        for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.args:
                 for name in _literals(node.args[0]):
                     if node.func.attr in LEVELS:

@@ -13,7 +13,7 @@ import sys
 import anyio
 
 from replog.client.core.reads import Answer, Read, query_failed
-from replog.client.waiters import Loop
+from replog.client.waiters import Loop, TrioLoop
 from replog.errors import StorageError, Unavailable
 from replog.node.clients.reads import WAIT_S_MAX
 from replog.node.interface.events import ClientMessages
@@ -40,13 +40,16 @@ class LocalReads:
         self._sent: dict[int, Read] = {}
         self._ids = itertools.count(1)
         self._is_closed = False
+        # trio expects every async call to yield. Under asyncio it is enough that a loop of reads starves no other task.
+        self._must_yield = itertools.cycle([True] if isinstance(loop, TrioLoop) else [True, *[False] * 15])
 
     async def read(self, read: Read) -> bool:
         """Give ``read`` its answer or its error. Return False instead if another node must answer it."""
         if self._link is None:
             self._open_link()  # A follower without a client delays applying, which would make stale reads staler.
         if read.is_stale:
-            await anyio.lowlevel.checkpoint()
+            if next(self._must_yield):
+                await anyio.lowlevel.checkpoint()
             if self._answer_at_once(read):
                 return True
         if self._is_closed:

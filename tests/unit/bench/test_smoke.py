@@ -128,6 +128,13 @@ def test_what_is_inside_is_measured_without_a_cluster(command: str, tmp_path: Pa
         }
 
 
+def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "embedded", "--clients", "2", "--rounds", "1", "--seconds", "0.05")
+    assert_reproducible(result, "embedded")
+    assert [line["path"] for line in lines] == ["embedded", "loopback, same process", "loopback, other process"]
+    assert all(line["embedded_speedup"] > 0 for line in lines)
+
+
 @whole_only
 def test_the_cost_of_a_command_is_taken_apart(tmp_path: Path) -> None:
     """Each load says how many commands shared a slot and a frame, and the last line has the three prices."""

@@ -19,6 +19,7 @@ shadow the standard module (see ``command_start``).
 
 _HOMES = {
     "Answer": "client",
+    "Change": "client",
     "ChangeRefused": "errors",
     "Client": "client",
     "ClientOptions": "client",
@@ -72,6 +73,9 @@ _HOMES = {
     "Timing": "client",
     "TlsOptions": "client",
     "Unavailable": "errors",
+    "Watch": "client",
+    "WatchBatch": "client",
+    "Watchable": "client",
     "UnsupportedVersion": "errors",
     "ask_query": "client",
     "ask_status": "client",
@@ -94,6 +98,7 @@ _HOMES = {
 
 if TYPE_CHECKING:
     from .client import Answer as Answer
+    from .client import Change as Change
     from .client import Client as Client
     from .client import ClientOptions as ClientOptions
     from .client import DecodedEntry as DecodedEntry
@@ -103,6 +108,9 @@ if TYPE_CHECKING:
     from .client import Receipt as Receipt
     from .client import Timing as Timing
     from .client import TlsOptions as TlsOptions
+    from .client import Watch as Watch
+    from .client import Watchable as Watchable
+    from .client import WatchBatch as WatchBatch
     from .client import ask_query as ask_query
     from .client import ask_status as ask_status
     from .client import ask_transfer as ask_transfer

@@ -17,13 +17,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
 from . import client as client_module
 from .client import Answer, ClientOptions, Consistency, LogEntry, Members, NodeStatus, Receipt, TlsChoice
 from .client.arguments import LEFT, not_shared, timeout_checked
 from .client.follow import FollowedLog as AsyncFollowedLog
 from .client.typed_calls import BlockingCalls
+from .client.watch import K_co, V_co, Watchable, WatchBatch
+from .client.watch import Watch as AsyncWatch
 from .errors import Unavailable
 
 if TYPE_CHECKING:
@@ -117,6 +119,26 @@ class Client(BlockingCalls):
             )
         )
 
+    @overload
+    def watch(
+        self, prefix: bytes = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[bytes, bytes]: ...
+
+    @overload
+    def watch(
+        self, prefix: Watchable[K_co, V_co], *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[K_co, V_co]: ...
+
+    def watch(
+        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[Any, Any]:
+        """Return an endless iterator over the changes to the keys with a prefix. See ``replog.Client.watch``."""
+
+        async def begin() -> AsyncWatch[Any, Any]:
+            return self._runner.client.watch(prefix, after=after, timeout=timeout)
+
+        return Watch(self._runner, self._runner.call(begin()))
+
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
         """Return an endless iterator over the committed log entries. See ``replog.Client.follow``."""
 
@@ -126,7 +148,55 @@ class Client(BlockingCalls):
         return FollowedLog(self._runner, self._runner.call(begin()))
 
 
-class FollowedLog(Iterator[LogEntry]):
+class _BlockingIterator(Iterator[_T]):
+    """Runs the steps of an async iterator in the client's thread, and loses no item if the caller is interrupted."""
+
+    __reduce__ = not_shared
+
+    def __init__(
+        self, runner: _Runner, items: AsyncIterator[_T], close: Callable[[], Coroutine[Any, Any, None]]
+    ) -> None:
+        self._runner = runner
+        self._items = items
+        self._close = close
+        self._step_lock = asyncio.Lock()
+        self._undelivered: _T | None = None
+        """An item that was read but may not have reached the caller yet."""
+        self._is_read = False
+
+    def __next__(self) -> _T:
+        if self._is_read:
+            raise RuntimeError("another thread is already waiting for this iterator's next item; create one in each")
+        self._is_read = True
+        try:
+            item = self._runner.call(self._step())
+            # Make no function call after this line: a signal handler could run and lose the item.
+            self._undelivered = None
+            return item
+        except StopAsyncIteration:
+            raise StopIteration from None
+        finally:
+            self._is_read = False
+
+    async def _step(self) -> _T:
+        """Return the next item. This runs in the client's background thread, where signal handlers cannot interrupt it.
+
+        A lock makes it wait for any earlier fetch that is still running because its caller was interrupted.
+        """
+        async with self._step_lock:
+            if self._undelivered is None:
+                self._undelivered = await anext(self._items)
+            return self._undelivered
+
+    def close(self) -> None:
+        """Close the iterator. A thread that is waiting for an item sees the iteration end."""
+        if not self._runner.obstacle():
+            with suppress(Unavailable):  # Closing the client has already closed the iterator.
+                self._runner.call(self._close())
+                self._undelivered = None
+
+
+class FollowedLog(_BlockingIterator[LogEntry]):
     """An endless blocking iterator over the committed log entries, in slot order. ``Client.follow`` creates it.
 
     Iteration can continue after any exception without losing an entry, including ``KeyboardInterrupt`` and other
@@ -134,15 +204,9 @@ class FollowedLog(Iterator[LogEntry]):
     can run after the call returns but before the entry is assigned, and only a gap in ``slot`` reveals the loss.
     """
 
-    __reduce__ = not_shared
-
     def __init__(self, runner: _Runner, entries: AsyncFollowedLog) -> None:
-        self._runner = runner
+        super().__init__(runner, entries, entries.aclose)
         self._entries = entries
-        self._step_lock = asyncio.Lock()
-        self._undelivered: LogEntry | None = None
-        """An entry that was read from the log but may not have reached the caller yet."""
-        self._is_read = False
 
     @property
     def genesis(self) -> str:
@@ -151,37 +215,22 @@ class FollowedLog(Iterator[LogEntry]):
         """
         return self._entries.genesis
 
-    def __next__(self) -> LogEntry:
-        if self._is_read:
-            raise RuntimeError("another thread is already waiting for this log's next entry; call follow() in each one")
-        self._is_read = True
-        try:
-            entry = self._runner.call(self._step())
-            # Make no function call after this line: a signal handler could run and lose the entry.
-            self._undelivered = None
-            return entry
-        except StopAsyncIteration:
-            raise StopIteration from None
-        finally:
-            self._is_read = False
 
-    async def _step(self) -> LogEntry:
-        """Return the next log entry. This runs in the client's background thread, where signal handlers cannot
-        interrupt it.
+class Watch(_BlockingIterator[WatchBatch[K_co, V_co]]):
+    """An endless blocking iterator over the changes to the keys with a prefix. ``Client.watch`` creates it.
 
-        A lock makes it wait for any earlier fetch that is still running because its caller was interrupted.
-        """
-        async with self._step_lock:
-            if self._undelivered is None:
-                self._undelivered = await anext(self._entries)
-            return self._undelivered
+    Iteration can continue after any exception without losing a change. Any thread may call ``close``, which a ``with``
+    block does at its end.
+    """
 
-    def close(self) -> None:
-        """Close the iterator. A thread that is waiting for an entry sees the iteration end."""
-        if not self._runner.obstacle():
-            with suppress(Unavailable):  # Closing the client has already closed the iterator.
-                self._runner.call(self._entries.aclose())
-                self._undelivered = None
+    def __init__(self, runner: _Runner, batches: AsyncWatch[K_co, V_co]) -> None:
+        super().__init__(runner, batches, batches.aclose)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
 class EmbeddedReplica(Client):

@@ -29,6 +29,7 @@ from replog.state_machine import StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
+from .change_feed import ChangeFeed
 from .command_history import CommandHistory, WriteRecorder
 from .digest import RunningDigest
 from .executor import CommandLoop, Outcome, SlotRun
@@ -135,6 +136,7 @@ class Applier:
         self.applied_through, self.log_time_ms = meta.applied_through, meta.log_time_ms
         self._has_seen_all = not meta.applied_through
         self._digest = RunningDigest(meta.digest)
+        self.feed = ChangeFeed(store, self._digest)
         self._checkpoint = (meta.checkpoint_slot, meta.checkpoint_digest)
         self.membership = read_membership(store)
         """The current membership, or None if it never changed. Snapshots carry it in place of its slot (M12)."""
@@ -353,6 +355,8 @@ class Applier:
             if ledger.state is not self.code_state and recorder is None:
                 self._history.clear()
             self.code_state, self.refutation = ledger.state, ledger.refutation
+        if self._digest.retained is not None:
+            self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot
         self._outcomes = run.outcomes
 

@@ -52,6 +52,8 @@ class RunningDigest:
         self.value = self._folded = value
         self.writes: list[tuple[bytes, bytes | None]] = []
         """The current slot's writes, in order. ``CommandLoop`` appends to this list."""
+        self.retained: list[tuple[bytes, bytes | None]] | None = None
+        """Collects the writes that have been hashed, for ``change_feed``. It is None while no client watches."""
         self.large_bytes = 0
         """The total size of the large values in ``writes``."""
         self._outcomes: list[tuple[Any, ...]] = []
@@ -94,6 +96,8 @@ class RunningDigest:
         written = bytearray()
         _encode_into((DIGEST_VERSION, self.writes), written)
         self._folded = xxhash.xxh3_128_digest(self._folded + written)
+        if self.retained is not None:
+            self.retained += self.writes
         self.writes.clear()
         self.large_bytes = 0
         return len(written)
@@ -108,6 +112,8 @@ class RunningDigest:
         encoded = bytearray()
         _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), encoded)
         self.value = self._folded = xxhash.xxh3_128_digest(self._folded + encoded)
+        if self.retained is not None:
+            self.retained += self.writes
         self.writes.clear()
         self.large_bytes = 0
         self._outcomes.clear()

@@ -8,6 +8,7 @@ This covers the client's own retries: calling ``submit`` again creates a new com
 - ``factory`` and ``client``: ``connect`` and the public methods.
 - ``core``: the protocol as sans-IO state machines, shared with the simulator.
 - ``io_loop``: runs the protocol on a socket.
+- ``watch``: the iterator over the changes to a key prefix.
 - ``follow`` and ``entries``: stream and decode the log.
 - ``admin``: requests to individual nodes, and the cluster health report.
 """
@@ -43,6 +44,10 @@ from .entries import decode_entry as decode_entry
 from .factory import connect as connect
 from .members import Members as Members
 from .options import ClientOptions as ClientOptions
+from .watch import Change as Change
+from .watch import Watch as Watch
+from .watch import Watchable as Watchable
+from .watch import WatchBatch as WatchBatch
 
 # Aliases for the defaults of ``ClientOptions``.
 _DEFAULTS = ClientOptions()

@@ -14,7 +14,7 @@ import random as random_module
 import weakref
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar, overload
 
 import anyio
 import attrs
@@ -58,6 +58,7 @@ from .members import ChangeRequest, Members, advice_for, lost_to_another, member
 from .options import ClientOptions
 from .typed_calls import AsyncCalls
 from .waiters import Loop, ParkedCall, current_loop
+from .watch import K_co, V_co, Watch, Watchable
 
 Consistency = Literal["linearizable", "stale"]
 
@@ -237,6 +238,42 @@ class Client(AsyncCalls):
             raise read.error
         assert read.answer is not None
         return read.answer
+
+    @overload
+    def watch(
+        self, prefix: bytes = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[bytes, bytes]: ...
+
+    @overload
+    def watch(
+        self, prefix: Watchable[K_co, V_co], *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[K_co, V_co]: ...
+
+    def watch(
+        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> Watch[Any, Any]:
+        """Return an endless async iterator over the changes to the keys with a prefix.
+
+        The first batches are a consistent snapshot, which includes every write that was acknowledged before the first
+        step. Later batches hold each command's writes once, in order, and never half a command. The watch continues
+        across leader changes. If the changes that it needs are gone, it starts again with a snapshot
+        (``WatchBatch.reset``).
+
+        Args:
+            prefix: The key prefix, or a table, whose keys and values are then decoded.
+            after: The ``cursor`` of the last batch that an earlier watch of the same prefix has handled.
+            timeout: Seconds for which no leader may be reachable before a step raises; ``math.inf`` waits forever.
+                Defaults to ``options.timeout_s``. It does not limit the wait for a change.
+
+        Raises:
+            ValueError: ``after`` is not a cursor of this prefix.
+            Unavailable: A step reached no leader in time, or three snapshots in a row were read too slowly.
+            Overloaded: The leader already serves ``[node] watchers_max`` watches.
+            Refused: The leader runs a release without watch.
+        """
+        self._check_usable()
+        timeout_s = self._options.timeout_s if timeout is None else timeout_checked(timeout)
+        return Watch(self._io_loop, self._check_usable, prefix, after, timeout_s)
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
         """Return an endless async iterator over the committed log entries, in slot order.

@@ -19,11 +19,13 @@ from replog.net.dial import Dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
 from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
+from replog.wire.watch_messages import WatchStart
 
 from .core.endpoints import Endpoints
 from .core.keepalive import Verdict
 from .core.protocol import ClientProtocol
 from .core.reads import AdminRequest, Read
+from .core.watches import WatchState
 from .options import ClientOptions
 from .waiters import Loop, Parked, ParkedCall
 
@@ -31,6 +33,9 @@ DIAL_ERRORS = (OSError, LinkClosed, FrameError, TimeoutError, ValueError, Replog
 """The exceptions that a failed connection attempt can raise."""
 _CLOSE_TIMEOUT_S = 0.2
 """How long a closing client waits for its final messages to be sent."""
+
+_WATCH_BYTES = 48
+"""More than the encoded size of a ``WatchStart`` without its prefix."""
 
 SUBMISSION_BYTES_MAX = 2**20
 """The submission size limit to assume if a node does not announce one."""
@@ -53,6 +58,7 @@ class IoLoop:
         self._now_s, self._park, self._wake = loop.now_s, loop.park, loop.wake
         self.session = self._protocol.session
         self.reads = self._protocol.reads
+        self.watches = self._protocol.watches
         self.connection = self._protocol.connection
         self.link: Link | None = None
         self.cluster = b""
@@ -102,6 +108,21 @@ class IoLoop:
 
     def ask(self, question: AdminRequest) -> None:
         self.reads.ask(question)
+        self._notify()
+
+    def want(self, watch: WatchState, timeout_s: float) -> None:
+        """Ask for a watch's next batch, unless it has one."""
+        self.watches.want(watch, timeout_s)
+        if self.watches.has_unsent:
+            self._notify()
+
+    async def park(self, watch: WatchState) -> None:
+        """Wait until a watch has a batch or an error, or is closed."""
+        await self._park(watch)
+
+    def close_watch(self, watch: WatchState) -> None:
+        self.watches.close(watch)
+        self._wake(watch)
         self._notify()
 
     def _notify(self) -> None:
@@ -187,7 +208,9 @@ class IoLoop:
         self.cluster = welcome.cluster
         self._protocol.meet(welcome.members, welcome.version)
         self._protocol.limit(welcome.submission_bytes_max or SUBMISSION_BYTES_MAX)
-        self._protocol.on_greeted(welcome.node, self._now_s(), welcome.name, is_leading=welcome.is_leading)
+        self._protocol.on_greeted(
+            welcome.node, self._now_s(), welcome.name, is_leading=welcome.is_leading, profile=welcome.profile
+        )
         self._notify()
 
     # --- sending ---
@@ -250,6 +273,8 @@ class IoLoop:
             link = self.link
             if link is None:
                 continue
+            if self.watches.has_unsent:  # a watch has timed out or was dropped
+                self._notify()
             match self._protocol.judge(link.flow, now_s):
                 case Verdict.PING:
                     self._write([self._protocol.ping()])
@@ -282,4 +307,6 @@ def _bytes_of(message: ClientMessage) -> int:
             return len(message.submission)
         case Query():
             return sum(map(len, message.requests))
+        case WatchStart():
+            return len(message.prefix) + _WATCH_BYTES
     return 0

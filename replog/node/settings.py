@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import attrs
-from attrs.validators import ge, gt
+from attrs.validators import ge, gt, le
 
 from replog.apply.sessions import SessionOptions
 from replog.net.tls.credentials import TlsOptions, absolute_path
@@ -110,6 +110,18 @@ class NodeOptions:
     """
     follow_credit_max: int = attrs.field(default=1024, validator=ge(1))
     """The maximum number of slots in flight to one client that follows the log."""
+    watchers_max: int = attrs.field(default=10_000, validator=ge(0))
+    """The maximum number of watches that the node serves as the leader. Further ones fail with ``Overloaded``."""
+    watch_history_bytes: int = attrs.field(default=64 * MIB, validator=ge(1))
+    """The memory limit for the recent writes that the node keeps while any client watches. A watcher that falls further
+    behind starts again with a snapshot.
+    """
+    watch_linger_s: float = attrs.field(default=60.0, validator=gt(0.0))
+    """How long the node goes on keeping recent writes after the last watch has ended, so that it can be resumed."""
+    watch_page_bytes: int = attrs.field(default=256 * KIB, validator=[ge(1), le(16 * MIB)])
+    """The size of a page of a watch's snapshot. A page ends with the row that reaches this size."""
+    watch_snapshot_timeout_s: float = attrs.field(default=30.0, validator=gt(0.0))
+    """How long a watcher may take to read all pages of its snapshot. The state file cannot reuse pages meanwhile."""
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))
     """The maximum size of a command. A larger one raises ``CommandTooLarge``. Must be below ``batch_bytes_max``."""
     wait_for_commit_s_max: float = attrs.field(default=0.01, validator=ge(0.0))

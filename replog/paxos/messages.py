@@ -41,12 +41,14 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
         follows: The ballot whose leader the sender hears and votes for. It lets a leader count its followers even if
             its own heartbeats are delayed behind values. A leader names its own ballot while a quorum follows it, and a
             candidate while a quorum's promises are arriving. Zero if there is none, or from an older release.
+        is_watched: Whether the sender serves watches, so that the receiver should keep a history of changes.
     """
 
     round: Count
     ballot: Ballot
     chosen_through: Slot
     follows: Ballot = BALLOT_ZERO
+    is_watched: bool = False
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -138,10 +140,14 @@ class Accepted(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
 
 
 class Confirm(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """A leader's ReadIndex check that ``ballot`` is still current. ``round`` is unique within a ballot."""
+    """A leader's ReadIndex check that ``ballot`` is still current. ``round`` is unique within a ballot.
+
+    ``is_watched`` is as in ``Heartbeat``. Each watch starts with this check, so the voters hear of it at once.
+    """
 
     ballot: Ballot
     round: Count
+    is_watched: bool = False
 
 
 class Confirmed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):

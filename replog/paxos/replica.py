@@ -151,6 +151,8 @@ class Replica:
         self.verification_listener: Callable[[NodeId, VerificationMessage], None] = lambda _sender, _message: None
         """Receives the members' messages about verified replies, which the driver handles."""
         self._now_s, self._time_ms = now_s, time_ms
+        self.has_heard_of_watchers = False
+        """Whether a peer has reported that it serves watches since the driver last reset this flag."""
         self._is_checked = options.are_invariants_checked
         self._has_input = False
         """Whether an input has arrived since the invariants were last checked."""
@@ -193,6 +195,7 @@ class Replica:
                 self._on_accepted(sender, message)
             case Confirm():
                 self._acceptor.on_confirm(sender, message)
+                self.has_heard_of_watchers |= message.is_watched
             case Confirmed():
                 self._reads.on_confirmed(sender, message)
             case ReadIndexRequest():
@@ -242,6 +245,7 @@ class Replica:
         return self._peers.get(node) or self._peers.guests[node]
 
     def _on_heartbeat(self, peer: Peer, message: Heartbeat) -> None:
+        self.has_heard_of_watchers |= message.is_watched
         if message.ballot > BALLOT_ZERO:
             self._on_leader_message(peer, message.ballot, message.chosen_through)
         self._leadership.on_heartbeat(peer, message, self._time_ms)
@@ -563,6 +567,10 @@ class Replica:
         if has_no_state or lag_slots > self.options.accept_ahead_slots_max:
             return Refusal.NOT_LEADER
         return self._follower_reads.read(read_id)
+
+    def on_watched(self, *, is_watched: bool) -> None:
+        """Record whether clients watch this node, so that the peers keep a history of changes for a failover."""
+        self._local_state.is_watched = is_watched
 
     def transfer_leadership(self, target: NodeId | None) -> NoHandOver | None:
         """Transfer leadership to ``target`` (None: the most up-to-date voter), or return why that is refused."""

@@ -26,6 +26,7 @@ from replog.paxos.membership import Member
 from replog.paxos.messages import Name
 
 from .upgrade_messages import UpgradeAnswer, UpgradeRequest
+from .watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 REQUESTS_MAX = 65_536
 """The most reads in one message."""
@@ -184,6 +185,9 @@ ClientMessage = (
     | ChangeMembersRequest
     | FetchState
     | NoteSafe
+    | WatchStart
+    | WatchNext
+    | WatchCancel
     | Ping
     | UpgradeRequest
 )
@@ -366,6 +370,8 @@ NodeMessage = (
     | StatePiece
     | SlotTiming
     | RequestRefused
+    | WatchChanges
+    | WatchProgress
     | UpgradeAnswer
 )
 

@@ -34,20 +34,23 @@ from replog.wire.client_messages import (
     TransferAnswer,
 )
 from replog.wire.link_progress import Flow
+from replog.wire.profile import CLIENT_PROFILE, WIRE_VERSION_3, Profile
 from replog.wire.upgrade_messages import UpgradeAnswer
+from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection
 from .endpoints import Endpoints
 from .keepalive import Verdict
 from .reads import Read, Reads
 from .session import ClientSession
+from .watches import Watches
 
 
 class ClientProtocol:
-    """Routes messages and timer events to a client's session, reads and connection state.
+    """Routes messages and timer events to a client's session, reads, watches and connection state.
 
     Args:
-        wake: Called with each call or read that has finished.
+        wake: Called with each call or read that has finished, and each watch that has a batch or an error.
         new_secret: Returns 16 random bytes, the secret of a new session.
         endpoints: The known node addresses.
         options: Timeouts and limits.
@@ -64,6 +67,7 @@ class ClientProtocol:
     ) -> None:
         self.session = ClientSession(wake, new_secret, options, random)
         self.reads = Reads(wake, options, random)
+        self.watches = Watches(wake, self.reads.take_id, options, random)
         self.connection = Connection(endpoints, options, random)
         self._endpoints = endpoints
         self.trace = ""
@@ -71,18 +75,19 @@ class ClientProtocol:
 
     @property
     def is_waited_for(self) -> bool:
-        """Whether any command, read or request is outstanding."""
-        return self.session.has_work or self.reads.has_work
+        """Whether any command, read or request is outstanding, or a watch is waiting for a batch."""
+        return self.session.has_work or self.reads.has_work or self.watches.has_work
 
     @property
     def deadline_s(self) -> float:
         """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
-        return min(self.session.deadline_s, self.reads.deadline_s)
+        return min(self.session.deadline_s, self.reads.deadline_s, self.watches.deadline_s)
 
     def end_all(self, why: str) -> None:
         """Fail all outstanding calls and reads; ``why`` goes into the error message."""
         self.session.end_all(why)
         self.reads.end_all(why)
+        self.watches.end_all(why)
 
     def retire(self, why: str) -> None:
         """Fail all reads and unsent commands, because the cluster was restored or recreated.
@@ -91,6 +96,7 @@ class ClientProtocol:
         """
         self.session.retire(why)
         self.reads.end_all(why, ClusterReplaced)
+        self.watches.end_all(why, ClusterReplaced)
 
     def leave(self) -> list[ClientMessage]:
         """Fail all calls because the client is closing. Return the final messages, which close the session."""
@@ -118,19 +124,23 @@ class ClientProtocol:
         self.session.limit(submission_bytes_max)
         self.reads.limit(submission_bytes_max)
 
-    def on_greeted(self, node: int, now_s: float, name: str = "", *, is_leading: bool = True) -> None:
+    def on_greeted(
+        self, node: int, now_s: float, name: str = "", *, is_leading: bool = True, profile: Profile = CLIENT_PROFILE
+    ) -> None:
         """Handle a completed handshake with a node.
 
         ``name`` is the identity under which the node knows this client, and ``is_leading`` is whether the node is the
-        leader.
+        leader. ``profile`` says which messages the node supports.
         """
         self.connection.on_greeted(node, now_s)
         self.session.on_connected(node, name, is_leading=is_leading)
+        self.watches.on_connected("" if profile.wire_max >= WIRE_VERSION_3 else f"replog {profile.release}")
 
     def on_lost(self, problem: str | BaseException | None, now_s: float) -> None:
         """Handle the end of the connection. ``problem`` is the reason, or None if the client closed it."""
         self.session.on_disconnected()
         self.reads.on_disconnected()
+        self.watches.on_disconnected()
         self.connection.on_lost(problem, now_s)
 
     # --- messages ---
@@ -147,6 +157,8 @@ class ClientProtocol:
             self.reads.end_held(session.answered_below)
         if self.connection.is_linked and self.reads.has_work:
             messages += self.reads.take(now_s, session.answered_below, is_accepting=session.is_accepting)
+        if self.watches.has_unsent and self.connection.is_linked:
+            messages += self.watches.take(now_s, is_accepting=session.is_accepting)
         return messages
 
     def on_messages(self, messages: Iterable[NodeMessage], now_s: float) -> bool:
@@ -158,6 +170,12 @@ class ClientProtocol:
                     self.session.on_replies(message)
                 case QueryAnswers():
                     self.reads.on_answers(message, now_s)
+                    if not message.answers:
+                        self.watches.on_probe_answered(message.first_id)
+                case WatchChanges():
+                    self.watches.on_changes(message)
+                case WatchProgress():
+                    self.watches.on_progress(message)
                 case SessionOpened() | SessionGone() | SequenceGap() | SubmissionRefused() | SlotTiming():
                     self.session.on_message(message, now_s)
                 case NotLeader():
@@ -165,8 +183,11 @@ class ClientProtocol:
                     continue
                 case QueryRefused():
                     self.reads.on_refused(message, now_s)
+                    self.watches.on_probe_refused(message, now_s)
                 case Status() | TransferAnswer() | ChangeMembersAnswer() | RequestRefused():
                     self.reads.on_reply(message)
+                    if isinstance(message, RequestRefused):
+                        self.watches.on_refused(message, now_s)
                 case MembersChanged():
                     self.meet(message.members, message.version)
                 case Pong() | Entries() | StatePiece() | UpgradeAnswer():
@@ -189,6 +210,7 @@ class ClientProtocol:
         """Fail the calls and reads whose deadline has passed. This is polled, because a timer per call is too slow."""
         self.session.end_overdue(now_s, self.connection.situation)
         self.reads.end_overdue(now_s, self._situation)
+        self.watches.end_overdue(now_s, self.connection.situation)
 
     def _situation(self) -> str:
         """Explain why a read timed out, for its error message."""
@@ -203,7 +225,8 @@ class ClientProtocol:
         """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if not self.connection.is_linked:
             return Verdict.WAIT
-        return self.connection.judge(flow, now_s, is_waiting=self.is_waited_for)
+        is_waiting = self.watches.doubts_node(flow.received, now_s) or self.session.has_work or self.reads.has_work
+        return self.connection.judge(flow, now_s, is_waiting=is_waiting)
 
     def ping(self) -> Ping:
         """Return a keepalive ping for an unresponsive node."""

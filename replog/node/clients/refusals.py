@@ -24,6 +24,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 REASONS: Final = {
     Refusal.OVERLOADED: "the leader's queue is full; send less at a time",
@@ -43,6 +44,8 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return QueryRefused(message.first_id, len(message.requests), code, reason)
         case StatusRequest() | TransferRequest() | ChangeMembersRequest() | NoteSafe() | UpgradeRequest():
             return RequestRefused(message.request, code, reason)
+        case WatchStart() | WatchNext() | WatchCancel():
+            return RequestRefused(message.watch, code, reason)
         case Follow() | FetchState() | Ping():
             return RequestRefused(0, code, reason)
 

@@ -15,6 +15,7 @@ from typing import Final
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
 from replog.node.clients.registry import Clients
+from replog.node.clients.watchers import Watchers
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -111,6 +112,7 @@ class ApplyQueue:
         applier: The applier of the current state.
         make_applier: Creates a new applier after a snapshot is installed.
         clients: The connected clients, which may be waiting for the state.
+        watchers: The clients' watches, which may be waiting for a snapshot.
     """
 
     def __init__(
@@ -120,12 +122,14 @@ class ApplyQueue:
         replica: Replica,
         options: NodeOptions,
         clients: Clients,
+        watchers: Watchers,
     ) -> None:
         self._make_applier = make_applier
         self._replica = replica
         self._standing = replica.local_state
         self._options = options
         self._are_reads_ready = clients.reads.are_ready
+        self._watchers = watchers
         self._delay = ApplyDelay(replica, clients.links, options.gather_s)
         self._now_s = 0.0
         self.deadline_s = math.inf
@@ -265,7 +269,7 @@ class ApplyQueue:
             if not self._finish(on_outcomes, is_over):
                 return True
             jobs.set_aside()  # on a busy node every turn may end mid-slot, where no flush can start
-            if self.is_awaited or self._are_reads_ready():
+            if self.is_awaited or self._are_reads_ready() or self._watchers.needs_whole_slot():
                 return True  # reads cannot be answered mid-slot either
         if applier.refutation is not None:
             return False

@@ -20,6 +20,7 @@ from replog.node.clients.quotas import MemoryQuota, Rates
 from replog.node.clients.refusals import REASONS, lacking, refusal_of
 from replog.node.clients.registry import Clients
 from replog.node.clients.submission_queue import SubmissionQueue
+from replog.node.clients.watchers import Watchers
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
@@ -54,6 +55,7 @@ from replog.wire.client_messages import (
     admit,
 )
 from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 from .peer_handler import PeerHandler
 from .upgrades import Upgrades
@@ -78,6 +80,7 @@ class ClientDispatcher:
         replica: Replica,
         peer_handler: PeerHandler,
         clients: Clients,
+        watchers: Watchers,
         client_port: ClientPort,
         jobs: StateJobs,
         options: NodeOptions,
@@ -89,6 +92,7 @@ class ClientDispatcher:
         self._replica = replica
         self._peer_handler = peer_handler
         self._clients = clients
+        self._watchers = watchers
         self._client_port = client_port
         self._jobs = jobs
         self._upgrades = upgrades
@@ -168,6 +172,7 @@ class ClientDispatcher:
         caller = self._callers.pop(client, None)
         if caller is not None:
             self._clients.close(caller.link)
+            self._watchers.forget(caller.link)
 
     def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
         """Handle a client's messages until the event-loop iteration's time budget is spent.
@@ -199,6 +204,13 @@ class ClientDispatcher:
                 self._query(caller, message, now_s)
             case Ping():
                 clients.enqueue(link, Pong(message.nonce))
+            case WatchNext():
+                self._watchers.next(link, message.watch)
+            case WatchStart():
+                if not self._is_rate_limited(caller, message, 1, now_s):
+                    self._watchers.start(link, message)
+            case WatchCancel():
+                self._watchers.cancel(link, message.watch)
             case Follow():
                 clients.attempt(link, clients.subscriptions.follow, caller, message, self._options.follow_credit_max)
             case StatusRequest():
@@ -250,11 +262,17 @@ class ClientDispatcher:
         self._audit.on_refused(caller, type(message).__name__, reason)
         self._clients.enqueue(caller.link, refusal_of(message, code, reason))
 
-    def _is_rate_limited(self, caller: Caller, message: Submit | Query, count: int, now_s: float) -> bool:
+    def _is_rate_limited(self, caller: Caller, message: Submit | Query | WatchStart, count: int, now_s: float) -> bool:
         """Return whether the request exceeds the caller's rate limit, and send a refusal if it does."""
         if not self._rates.are_limited:
             return False
-        size = len(message.submission) if isinstance(message, Submit) else sum(map(len, message.requests))
+        match message:
+            case Submit():
+                size = len(message.submission)
+            case Query():
+                size = sum(map(len, message.requests))
+            case WatchStart():
+                size = len(message.prefix)
         if self._rates.take(caller.tenant, count, size, now_s):
             return False
         self._refuse(caller, message, Refusal.OVERLOADED.value, _RATE_LIMITED.format(caller.who))

@@ -27,6 +27,7 @@ from replog.node.clients.position import NodePosition
 from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
+from replog.node.clients.watchers import Watchers
 from replog.node.event_log import EventLog
 from replog.node.interface.events import (
     ChangeMembers,
@@ -168,6 +169,9 @@ class Driver:
         self.position = NodePosition(replica, self.peer_handler.address_book, self.applier)
         quota = MemoryQuota(options.inbox_bytes_max, options.inbox_submissions_max)
         self.clients = Clients(self.position, log, quota, options.clients_bytes_max)
+        self.watchers = Watchers(
+            replica, self.position, options, log, send=self.clients.enqueue, redirect=self.clients.redirect_to_leader
+        )
         self.jobs = StateJobs(
             state_store,
             options,
@@ -183,7 +187,7 @@ class Driver:
             compact_log=self._compact_log,
             on_swapped=self._on_swapped,
         )
-        self.apply_queue = ApplyQueue(self.applier, make_applier, replica, options, self.clients)
+        self.apply_queue = ApplyQueue(self.applier, make_applier, replica, options, self.clients, self.watchers)
         self.identity_check = IdentityCheck(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
@@ -192,6 +196,7 @@ class Driver:
             replica,
             self.peer_handler,
             self.clients,
+            self.watchers,
             ports.clients,
             self.jobs,
             options,
@@ -276,6 +281,8 @@ class Driver:
                 self.is_due = True
             if self.clients.subscriptions.are_any:
                 self._feed_subscribers()
+            if self.watchers.count:
+                self._serve_watchers()
             self.dispatcher.answer_status_requests()
             self.clients.send()
             if (job := self.jobs.next_job(now_s)) is not None:
@@ -286,6 +293,7 @@ class Driver:
                 self.jobs.deadline_s(),
                 self.peer_sender.thrifty.deadline_s,
                 self.apply_queue.deadline_s,
+                self.watchers.deadline_s,
                 self.verifier.deadline_s,
             )
             if (due_ms := self.applier.next_timer_ms) is not None:
@@ -308,6 +316,8 @@ class Driver:
             if left and clock() >= self.turn_ends_s:
                 break
         self.dispatcher.serve(self._is_over, self.now_s)
+        if self.watchers.is_retaining or self.replica.has_heard_of_watchers:
+            self.watchers.update_retention(self.now_s)
         if self.now_s >= self.verifier.due_s:
             self.verifier.step(self.now_s)
         self._execute(self.replica.take_effects())
@@ -334,6 +344,7 @@ class Driver:
             self.peer_sender.send(effects.send)
         if effects.reads:  # must precede the STEPPED_DOWN notice, which rejects waiting reads
             self.clients.reads.on_confirmed(effects.reads, self.now_s)
+            self.watchers.on_confirmed(effects.reads)
         for notice in effects.notices:
             self.verifier.wake()
             if notice.kind is NoticeKind.STATE_DIVERGED and self.verifier.is_active:
@@ -352,6 +363,7 @@ class Driver:
             self.is_due = True
         for read_id in effects.reads_refused:
             self.clients.reads.refuse(read_id, Refusal.NOT_LEADER)
+            self.watchers.on_read_refused(read_id)
         if self.clients.reads.are_ready() and not self.applier.is_inside_slot:
             self.is_due = self.clients.reads.answer(partial(answer_query, self.applier), self._is_over) or self.is_due
         for slot_read in effects.slot_reads:
@@ -417,6 +429,10 @@ class Driver:
         is_whole = self.applier.applied_through <= self.replica.local_state.chosen_through
         self.is_due = (is_whole and self.clients.subscriptions.feed(self.read_log, self._is_over)) or self.is_due
 
+    def _serve_watchers(self) -> None:
+        through, is_full = self.position.verified_through, self.jobs.is_full
+        self.is_due = self.watchers.serve(self.now_s, through, self._is_over, is_state_full=is_full) or self.is_due
+
     def read_log(self, first: Slot, last: Slot, slots_max: int, bytes_max: int = APPLY_BYTES) -> list[AcceptedSlot]:
         """Read slots synchronously. A corrupt slot is reported to the core once and withheld until it is repaired."""
         if self.replica.is_damaged(first):
@@ -469,6 +485,7 @@ class Driver:
 
         The Paxos core is told that the installation is complete only after the log has been updated (P6).
         """
+        self.watchers.before_state_replaced()
         self.apply_queue.on_snapshot_installed()
         self.applier = self.position.applier = self.apply_queue.applier
         self.replica.on_state_replaced()

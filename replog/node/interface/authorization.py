@@ -29,6 +29,7 @@ from replog.wire.client_messages import (
 from replog.wire.principal import Principal
 from replog.wire.profile import BASE_WIRE_VERSION
 from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 from .client_link import ClientLink
 
@@ -37,7 +38,7 @@ class Role(enum.StrEnum):
     """A permission that a client or peer can hold."""
 
     READ = "read"
-    """Query the state, follow the log and request a node's status."""
+    """Query and watch the state, follow the log and request a node's status."""
     WRITE = "write"
     """Submit commands."""
     BACKUP = "backup"
@@ -54,6 +55,9 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     Submit: Role.WRITE,
     Query: Role.READ,
     Follow: Role.READ,
+    WatchStart: Role.READ,
+    WatchNext: Role.READ,
+    WatchCancel: Role.READ,
     StatusRequest: Role.READ,
     FetchState: Role.BACKUP,
     NoteSafe: Role.BACKUP,

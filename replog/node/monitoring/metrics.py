@@ -121,6 +121,15 @@ def _submissions(look: Look) -> dict[str, One]:
     return {"taken": dispatcher.submissions - dispatcher.refusals.total(), **refused}
 
 
+def _watch_interruptions(look: Look) -> dict[str, One]:
+    watchers = look.driver.watchers
+    return {
+        "behind": watchers.cursors_missed,
+        "snapshot_expired": watchers.snapshots_expired,
+        "limit": watchers.refused,
+    }
+
+
 def _log_age_s(look: Look) -> dict[str, One]:
     begins_ms = look.sampler.log_begins_ms
     return {"": max(0.0, time.time() - begins_ms / 1000)} if begins_ms else {}
@@ -320,6 +329,34 @@ METRICS: Final = (
         "replog_sessions_expired_total",
         "Sessions that expired because their clients were inactive for too long.",
         lambda look: look.counted["sessions_expired"],
+    ),
+    # watches
+    Metric("replog_watchers", "Watches that this node serves as the leader.", lambda look: look.driver.watchers.count),
+    Metric(
+        "replog_watch_batches_total",
+        "Batches of changes and pages of snapshots that were sent to watchers.",
+        lambda look: look.driver.watchers.batches_sent,
+    ),
+    Metric(
+        "replog_watch_snapshots_total",
+        "Snapshots that were begun for watchers.",
+        lambda look: look.driver.watchers.snapshots_begun,
+    ),
+    Metric(
+        "replog_watch_interruptions_total",
+        "Watches that could not go on, by cause: the position had left the history, a snapshot expired, or too many.",
+        _watch_interruptions,
+        "cause",
+    ),
+    Metric(
+        "replog_watch_history_bytes",
+        "Memory used for the recent writes that the node keeps while any client watches.",
+        lambda look: look.applier.feed.history_bytes,
+    ),
+    Metric(
+        "replog_watch_history_slots",
+        "Recent slots whose writes the node keeps. A watcher that is further behind gets a new snapshot.",
+        lambda look: look.applier.feed.history_slots,
     ),
     # timers
     Metric("replog_timers", "Pending timers in the replicated state.", lambda look: look.applier.timers_pending),

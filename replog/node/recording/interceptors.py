@@ -7,13 +7,14 @@ only when a run is recorded or replayed. Replay compares the strings in this mod
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypedDict, TypeVar, cast
 
 import attrs
 import msgspec
 
 from replog.apply.applier import Applier
+from replog.apply.change_feed import Changes, Page, Position
 from replog.apply.executor import Outcome
 from replog.apply.ledger import Refutation
 from replog.apply.metadata import Safe
@@ -278,6 +279,55 @@ class _Store:
         self._tape.call(line, None, lambda: self._inner.finish_install(applied_through))
 
 
+class _Feed:
+    """Intercepts the ``ChangeFeed`` methods. Its counters pass through, for monitoring."""
+
+    def __init__(self, tape: Tape, inner: Any) -> None:
+        self._tape = tape
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        assert not self._tape.is_driver_asking, f"the driver reads {name}, which is not recorded"
+        return getattr(self._inner, name)
+
+    def retain(self, bytes_max: int, applied_through: Slot, is_inside_slot: bool) -> None:
+        line = f"retains {bytes_max} bytes of changes"
+        self._tape.call(line, None, lambda: self._inner.retain(bytes_max, applied_through, is_inside_slot))
+
+    def changes(self, after: Position, through: Slot, prefixes: Sequence[bytes]) -> Changes | None:
+        def hide(found: Changes | None) -> Changes | None:
+            writes = self._tape.contents.writes
+            return found and msgspec.structs.replace(found, by_prefix=list(map(writes, found.by_prefix)))
+
+        line = f"reads the changes of slots {after.slot + 1}..{through} for {len(prefixes)} watchers"
+        found: Changes | None = self._tape.call(
+            line, Changes | None, lambda: self._inner.changes(after, through, prefixes), hide
+        )
+        return found
+
+    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> Page | None:
+        line = f"reads a prefix of {len(prefix)} bytes"
+        page: Page | None = self._tape.call(
+            line, Page | None, lambda: self._inner.only_page(prefix, applied_through, page_bytes), self._hide
+        )
+        return page
+
+    def open_snapshot(self, number: int, prefix: bytes, applied_through: Slot) -> bool:
+        line = f"opens watch snapshot {number}"
+        return self._tape.call(line, bool, lambda: bool(self._inner.open_snapshot(number, prefix, applied_through)))
+
+    def next_page(self, number: int, page_bytes: int) -> Page:
+        line = f"reads a page of watch snapshot {number}"
+        page: Page = self._tape.call(line, Page, lambda: self._inner.next_page(number, page_bytes), self._hide)
+        return page
+
+    def close_snapshot(self, number: int) -> None:
+        self._tape.call(f"closes watch snapshot {number}", None, lambda: self._inner.close_snapshot(number))
+
+    def _hide(self, page: Page | None) -> Page | None:
+        return page and msgspec.structs.replace(page, rows=self._tape.contents.writes(page.rows))
+
+
 class _Applier:
     """Intercepts the ``Applier`` members that the driver uses. Others pass through, for monitoring."""
 
@@ -316,6 +366,7 @@ class _Applier:
         self.versions, self.local_versions = begun.versions, begun.local_versions
         self.code, self.code_state, self.verified_through = begun.code, begun.code_state, begun.applied_through
         self.refutation: Refutation | None = None
+        self.feed = _Feed(tape, made[0].feed if made else None)
         self.is_inside_slot = False
         self._unflushed = WatchedValue("unflushed keys")
         self._durable = WatchedValue("the state is durable through")

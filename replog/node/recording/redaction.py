@@ -43,6 +43,7 @@ from replog.paxos.messages import (
 )
 from replog.paxos.values import Batch, MalformedValue, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, Query, Submit
+from replog.wire.watch_messages import WatchStart
 
 _VALUES_REMEMBERED = 64
 """The cache size for redacted values. Each value is redacted on arrival, when written and once per peer."""
@@ -129,6 +130,10 @@ class Contents:
         hidden, crc, hidden_crc = self._value(record.value)
         return replace(record, value=hidden, crc=hidden_crc if record.crc == crc else hidden_crc ^ 1)
 
+    def writes(self, writes: list[tuple[bytes, bytes | None]]) -> list[tuple[bytes, bytes | None]]:
+        """Redact the keys and values that a watch delivers."""
+        return [(self.data(key), value and self.data(value)) for key, value in writes]
+
     def slots(self, records: list[AcceptedSlot]) -> list[AcceptedSlot]:
         """Redact a list of accepted slots."""
         return [self.slot(record) for record in records]
@@ -167,6 +172,8 @@ class Contents:
                 return self._submit(message, name)
             case Query():
                 return replace(message, requests=[bytes(len(request)) for request in message.requests])
+            case WatchStart():
+                return replace(message, prefix=bytes(len(message.prefix)))
         return message
 
     def _submit(self, message: Submit, name: str) -> Submit:

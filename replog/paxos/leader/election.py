@@ -96,7 +96,7 @@ class Election:
         if self.failure_detector.is_arriving_from(self._promise):
             self._heard_round = self.round
         follows = self._promise if (self.is_led or self._is_backed) and self._local_state.is_voting else BALLOT_ZERO
-        heartbeat = Heartbeat(self.round, leading, chosen_through, follows)
+        heartbeat = Heartbeat(self.round, leading, chosen_through, follows, self._local_state.is_watched)
         for peer in self._peers.values():
             peer.begin_round(self.round)
             self._outbox.send(peer.node, heartbeat)

@@ -117,4 +117,4 @@ class Reads:
 
     def _ask(self, voters: Collection[NodeId]) -> None:
         for voter in voters:
-            self._outbox.send(voter, Confirm(self._ballot, self._round))
+            self._outbox.send(voter, Confirm(self._ballot, self._round, self._local_state.is_watched))

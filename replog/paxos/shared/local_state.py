@@ -65,6 +65,8 @@ class LocalState(Monotonic):
         self.compacted_through = recovered.compacted_through
         self.applied_through = BEFORE_LOG
         """The last slot that the state machine has applied."""
+        self.is_watched = False
+        """Whether clients watch this node. Heartbeats and leadership confirmations tell the peers."""
         self.snapshot_needed_through = BEFORE_LOG
         """If not zero, the state is useless until a snapshot that includes this slot replaces it."""
 

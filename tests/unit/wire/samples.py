@@ -64,6 +64,7 @@ from replog.wire.client_messages import (
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.profile import Profile
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 CLUSTER = bytes(range(16))
 INCARNATION = bytes(range(16, 32))
@@ -125,6 +126,9 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     FetchState(b"s" * 16, 2**20),
     NoteSafe(14, 1_700_000_000_000, 9_000),
     UpgradeRequest(7, 2, 1),
+    WatchStart(7, b"flags/", 70_000, b"d" * 8),
+    WatchNext(7),
+    WatchCancel(7),
 ]
 
 NODE_MESSAGES: list[NodeMessage] = [
@@ -147,6 +151,8 @@ NODE_MESSAGES: list[NodeMessage] = [
     MembersChanged(3, ((NodeId(1), "10.0.0.1:7101"), (NodeId(4), "10.0.0.4:7101"))),
     RequestRefused(12, "not_allowed", "client/shop lacks the role admin"),
     UpgradeAnswer(7, UpgradeState.PAUSED, "a reason", 10, 2, 1),
+    WatchChanges(7, [(b"flags/a", b"on"), (b"flags/b", None)], 70_001, b"d" * 8, True, False),
+    WatchProgress(7, 70_002, b"d" * 8),
 ]
 
 MEMBERSHIPS = {

@@ -1,0 +1,209 @@
+"""The data that watches are served from: the writes of recent slots, and consistent snapshots of a key prefix.
+
+Neither is replicated state. The *change history* holds the writes of consecutive slots in bounded memory, and is kept
+only while a client watches. Each slot is encoded once, so retaining it costs no Python work per command and gives the
+garbage collector nothing to visit.
+
+A ``Position`` names a state by its slot and its digest. The digest is a hash chain over all writes, so a position from
+another history never matches, for example one from before a restore or from a recreated cluster.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.storage.state.interface import RangeSnapshot, StateStore
+
+from .digest import RunningDigest
+from .state_access import scan_range
+
+Write = tuple[bytes, bytes | None]
+"""A key and its new value, which is None if the key was deleted."""
+
+DIGEST_BYTES: Final = 8
+"""The length of the digest in a ``Position``."""
+SLOT_BYTES_MAX: Final = 32 * 2**20
+"""The most bytes of writes in a slot that can be retained. A slot is delivered whole, so it must fit in a frame."""
+READ_BYTES: Final = 2**20
+"""One read of the history ends with the slot that brings it to this size."""
+WRITE_OVERHEAD_BYTES: Final = 32
+"""The size that a write or a row counts in addition to its key and value."""
+_SLOT_OVERHEAD_BYTES: Final = 256
+
+_encode_into = msgspec.msgpack.Encoder().encode_into
+_decode = msgspec.msgpack.Decoder(list[Write]).decode
+
+
+class Position(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The state after ``slot``, with the first bytes of its digest."""
+
+    slot: Slot
+    digest: bytes
+
+
+class Changes(msgspec.Struct, array_like=True, frozen=True):
+    """The writes of consecutive slots, ending at ``position``.
+
+    Attributes:
+        by_prefix: For each requested prefix, the writes to its keys, in log order.
+        scanned: The number of writes in those slots, whatever their keys.
+    """
+
+    position: Position
+    by_prefix: list[list[Write]]
+    scanned: int
+
+
+class Page(msgspec.Struct, array_like=True, frozen=True):
+    """Consecutive rows of a snapshot of the state at ``position``."""
+
+    position: Position
+    rows: list[Write]
+    is_last: bool
+
+
+class _OpenSnapshot(msgspec.Struct):
+    position: Position
+    snapshot: RangeSnapshot
+    rows: Iterator[tuple[bytes, bytes]]
+
+
+class ChangeFeed:
+    """The change history and the open watch snapshots of one state.
+
+    Args:
+        digest: Collects each slot's writes.
+    """
+
+    def __init__(self, store: StateStore, digest: RunningDigest) -> None:
+        self._store = store
+        self._digest = digest
+        self._bytes_max = 0
+        self._slots: dict[int, tuple[bytes, bytes]] = {}
+        """The digest and the encoded writes of consecutive slots. The first only marks where the history starts."""
+        self._first = BEFORE_LOG
+        self.history_bytes = 0
+        self._snapshots: dict[int, _OpenSnapshot] = {}
+
+    # --- the change history ---
+
+    @property
+    def history_slots(self) -> int:
+        """The number of slots whose writes are retained."""
+        return max(0, len(self._slots) - 1)
+
+    def retain(self, bytes_max: int, applied_through: Slot, is_inside_slot: bool) -> None:
+        """Start a new history of at most ``bytes_max`` bytes after the current slot. With 0, keep none."""
+        self._bytes_max = bytes_max
+        self._digest.retained = [] if bytes_max else None
+        self._slots, self.history_bytes = {}, 0
+        if bytes_max and not is_inside_slot:  # otherwise some of the slot's writes may be gone already
+            self._restart(applied_through)
+
+    def end_slot(self, slot: Slot, written_bytes: int) -> None:
+        """Add the writes of a finished slot to the history. ``written_bytes`` is a lower bound of their size."""
+        writes, self._digest.retained = self._digest.retained, []
+        encoded = bytearray()
+        if written_bytes <= SLOT_BYTES_MAX:
+            _encode_into(writes, encoded)
+        digest, previous = self._digest.value[:DIGEST_BYTES], self._slots.get(slot - 1, (b"", b""))[0]
+        # A slot of replog's first release has no digest, and its writes are not collected.
+        if not (digest and previous and 0 < len(encoded) <= SLOT_BYTES_MAX):
+            self._restart(slot)
+            return
+        self._slots[slot] = digest, bytes(encoded)
+        self.history_bytes += len(encoded) + _SLOT_OVERHEAD_BYTES
+        while self.history_bytes > self._bytes_max:
+            del self._slots[self._first]
+            self._first = Slot(self._first + 1)
+            digest, dropped = self._slots[self._first]
+            self._slots[self._first] = digest, b""
+            self.history_bytes -= len(dropped) + _SLOT_OVERHEAD_BYTES
+
+    def _restart(self, slot: Slot) -> None:
+        self._slots, self._first, self.history_bytes = {slot: (self._digest.value[:DIGEST_BYTES], b"")}, slot, 0
+
+    def changes(self, after: Position, through: Slot, prefixes: Sequence[bytes]) -> Changes | None:
+        """Return the next writes after a position, in whole slots up to ``through`` at most.
+
+        Returns None if the history does not include that position.
+        """
+        slot = after.slot
+        if slot not in self._slots or self._slots[slot][0] != after.digest:
+            return None
+        writes: list[Write] = []
+        read_bytes = 0
+        while slot < through and read_bytes < READ_BYTES:
+            slot = Slot(slot + 1)
+            encoded = self._slots[slot][1]
+            writes += _decode(encoded)
+            read_bytes += len(encoded) + _SLOT_OVERHEAD_BYTES
+        return Changes(Position(slot, self._slots[slot][0]), _select(writes, prefixes), len(writes))
+
+    # --- snapshots ---
+
+    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> Page | None:
+        """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots."""
+        page = _page(self._position(applied_through), self._store.scan(*scan_range(prefix, None, None)), page_bytes)
+        return page if page.is_last else None
+
+    def open_snapshot(self, number: int, prefix: bytes, applied_through: Slot) -> bool:
+        """Open a snapshot of the rows with ``prefix``, to be read under ``number``. Call this between two slots.
+
+        Returns False if the store cannot open one at the moment.
+        """
+        start, stop = scan_range(prefix, None, None)
+        snapshot = self._store.open_range(start, stop)
+        if snapshot is not None:
+            self._snapshots[number] = _OpenSnapshot(self._position(applied_through), snapshot, snapshot.rows())
+        return snapshot is not None
+
+    def next_page(self, number: int, page_bytes: int) -> Page:
+        """Return the next page of an open snapshot."""
+        opened = self._snapshots[number]
+        return _page(opened.position, opened.rows, page_bytes)
+
+    def close_snapshot(self, number: int) -> None:
+        self._snapshots.pop(number).snapshot.close()
+
+    def _position(self, applied_through: Slot) -> Position:
+        return Position(applied_through, self._digest.value[:DIGEST_BYTES])
+
+
+def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: int) -> Page:
+    """Take rows up to and including the one that brings the page to ``page_bytes``."""
+    taken: list[Write] = []
+    size = 0
+    for row in rows:
+        taken.append(row)
+        size += len(row[0]) + len(row[1]) + WRITE_OVERHEAD_BYTES
+        if size >= page_bytes:
+            return Page(position, taken, is_last=False)
+    return Page(position, taken, is_last=True)
+
+
+def _select(writes: list[Write], prefixes: Sequence[bytes]) -> list[list[Write]]:
+    """Return the writes under each prefix, in their original order.
+
+    The keys are sorted once, so that a prefix costs two binary searches instead of a pass over all writes.
+    """
+    keys = [key for key, _ in writes]
+    order = sorted(range(len(keys)), key=keys.__getitem__)
+    keys.sort()
+    selected: dict[bytes, list[Write]] = {}
+    for prefix in prefixes:
+        if prefix in selected:
+            continue
+        first = bisect_left(keys, prefix)
+        if first == len(keys) or not keys[first].startswith(prefix):
+            selected[prefix] = []
+            continue
+        stop = scan_range(prefix, None, None)[1]
+        found = order[first : None if stop is None else bisect_left(keys, stop, first)]
+        selected[prefix] = [writes[index] for index in sorted(found)]
+    return [selected[prefix] for prefix in prefixes]

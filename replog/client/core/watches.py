@@ -1,0 +1,266 @@
+"""The client's side of its watches: start them on the leader, fetch batches, and resume after a failover (sans-IO).
+
+A watch holds at most one batch that its caller has not taken, and asks for the next one only after that. It remembers
+the position after the last batch that it received. On a new connection it starts again from that position, and the
+leader either continues from there or sends a new snapshot.
+"""
+
+from __future__ import annotations
+
+import math
+import random as random_module
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from replog.client.options import ClientOptions
+from replog.client.waiters import Parked
+from replog.errors import Overloaded, Refused, ReplogError, Unavailable
+from replog.paxos.effects import Refusal
+from replog.wire.client_messages import ClientMessage, Query, QueryRefused, RequestRefused
+from replog.wire.watch_messages import (
+    SNAPSHOT_EXPIRED,
+    TOO_MANY_WATCHERS,
+    WatchCancel,
+    WatchChanges,
+    WatchNext,
+    WatchProgress,
+    WatchStart,
+)
+
+from .reads import refused
+from .retry import Backoff, Retry
+
+SNAPSHOT_ATTEMPTS_MAX: Final = 3
+"""A watch fails after this many snapshots in a row have expired before its caller had read them."""
+QUIET_S_MAX: Final = 1.0
+"""How long a node that serves watches may stay silent before the client starts to check that it is alive."""
+_RETRIED: Final = frozenset({Refusal.NOT_LEADER.value, Refusal.OVERLOADED.value})
+
+
+class WatchState(Parked):
+    """One watch: its prefix, its position, and the result that its caller has not taken yet.
+
+    Args:
+        slot, digest: The position to resume after. An empty digest asks for a snapshot.
+    """
+
+    __slots__ = ("batch", "deadline_s", "digest", "error", "expired", "is_served", "number", "prefix", "slot")
+
+    def __init__(self, prefix: bytes, slot: int = 0, digest: bytes = b"") -> None:
+        super().__init__()
+        self.prefix = prefix
+        self.slot, self.digest = slot, digest
+        self.batch: WatchChanges | None = None
+        self.error: ReplogError | None = None
+        self.number = 0
+        """The watch's id on the current connection, or 0 if it is not started there."""
+        self.is_served = False
+        """Whether the connected node has answered the start of this watch."""
+        self.deadline_s = math.inf
+        """When the watch fails unless a node serves it."""
+        self.expired = 0
+        """The number of snapshots that have expired since the last complete one."""
+
+
+class Watches:
+    """The watches of one client.
+
+    Args:
+        wake: Called with a watch that has received a batch or an error.
+        take_id: Returns an unused request id.
+    """
+
+    def __init__(
+        self,
+        wake: Callable[[WatchState], None],
+        take_id: Callable[[], int],
+        options: ClientOptions,
+        random: random_module.Random,
+    ) -> None:
+        self._wake = wake
+        self._take_id = take_id
+        self._retry = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
+        self._wanting: dict[WatchState, float] = {}
+        """The watches that want a batch, each with the time for which it may go without a node that serves it."""
+        self._started: dict[int, WatchState] = {}
+        self._unsent: dict[WatchState, None] = {}
+        """The watches that want a batch and have not asked the connected node for it."""
+        self._cancelled: list[int] = []
+        self._dropped: deque[WatchState] = deque()
+        self._received, self._heard_at_s = -1, -math.inf
+        self._probe = 0
+        """The id of the read that tests whether a node without watch support is the leader, or 0."""
+        self._release = ""
+        """The connected node's release if it does not support watches, or else empty."""
+
+    @property
+    def has_work(self) -> bool:
+        """Whether any watch is waiting for a batch."""
+        return bool(self._wanting)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether ``take`` may have messages to return."""
+        return bool(self._unsent or self._cancelled)
+
+    @property
+    def deadline_s(self) -> float:
+        """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
+        return self._retry.at_s if self._unsent else math.inf
+
+    # --- callers ---
+
+    def want(self, watch: WatchState, timeout_s: float) -> None:
+        """Ask for a watch's next batch, unless it has a batch or an error that its caller has not taken."""
+        if watch.batch is None and watch.error is None and watch not in self._wanting:
+            self._wanting[watch] = timeout_s
+            self._unsent[watch] = None
+
+    def close(self, watch: WatchState) -> None:
+        """Stop a watch. Its position is kept, so that ``want`` can start it again."""
+        self._wanting.pop(watch, None)
+        self._unsent.pop(watch, None)
+        watch.deadline_s = math.inf
+        if watch.number:
+            self._cancelled.append(watch.number)
+            self._unregister(watch)
+
+    def drop(self, watch: WatchState) -> None:
+        """Close a watch at the next ``end_overdue``. Any thread may call this at any time, as a finalizer does."""
+        self._dropped.append(watch)
+
+    # --- sending ---
+
+    def take(self, now_s: float, *, is_accepting: bool) -> list[ClientMessage]:
+        """Return the messages to send now. Watches start only if the node may be the leader (``is_accepting``)."""
+        messages: list[ClientMessage] = [WatchCancel(number) for number in self._cancelled]
+        self._cancelled.clear()
+        may_start = self._retry.may_send(now_s) and is_accepting
+        if self._release:
+            if may_start and self._unsent and not self._probe:
+                self._probe = self._take_id()
+                return [Query(self._probe, False, [])]
+            return []
+        for watch in list(self._unsent):
+            if watch.number:
+                messages.append(WatchNext(watch.number))
+            elif may_start:
+                watch.number = self._take_id()
+                self._started[watch.number] = watch
+                messages.append(WatchStart(watch.number, watch.prefix, watch.slot, watch.digest))
+            else:
+                continue
+            del self._unsent[watch]
+        return messages
+
+    # --- the connection ---
+
+    def on_connected(self, old_release: str) -> None:
+        """Record a new connection. ``old_release`` is the node's release if it does not support watches."""
+        self._release = old_release
+
+    def on_disconnected(self) -> None:
+        """Start every watch again on the next connection."""
+        for watch in list(self._started.values()):
+            self._unregister(watch)
+        self._cancelled.clear()
+        self._probe = 0
+
+    def doubts_node(self, bytes_received: int, now_s: float) -> bool:
+        """Return whether the failure detector should run for the watches' sake. Call this periodically.
+
+        Silence is normal for a watch. Pinging as often as for a late reply would let idle watchers load the leader.
+        """
+        if bytes_received != self._received:
+            self._received, self._heard_at_s = bytes_received, now_s
+        is_quiet = now_s >= self._heard_at_s + QUIET_S_MAX
+        return any(is_quiet or not watch.is_served for watch in self._wanting)
+
+    def _unregister(self, watch: WatchState) -> None:
+        del self._started[watch.number]
+        watch.number, watch.is_served = 0, False
+        if watch in self._wanting:
+            self._unsent[watch] = None
+
+    # --- messages from the node ---
+
+    def on_changes(self, message: WatchChanges) -> None:
+        watch = self._served(message.watch)
+        if watch is None or self._wanting.pop(watch, None) is None:
+            return
+        watch.slot, watch.digest = (message.slot, message.digest) if message.is_complete else (0, b"")
+        if message.is_complete:
+            watch.expired = 0
+        watch.batch = message
+        self._wake(watch)
+
+    def on_progress(self, message: WatchProgress) -> None:
+        if (watch := self._served(message.watch)) is not None:
+            watch.slot, watch.digest = message.slot, message.digest
+
+    def _served(self, number: int) -> WatchState | None:
+        watch = self._started.get(number)
+        if watch is not None and not watch.is_served:
+            watch.is_served, watch.deadline_s = True, math.inf
+            self._retry.succeed()
+        return watch
+
+    def on_refused(self, message: RequestRefused, now_s: float) -> None:
+        """Start a watch that the node has ended again, or fail it if that is pointless."""
+        watch = self._started.get(message.request)
+        if watch is None:
+            return
+        self._unregister(watch)
+        if message.code in _RETRIED:
+            self._retry.pause(now_s)
+        elif message.code == SNAPSHOT_EXPIRED:
+            watch.expired += 1
+            if watch.expired >= SNAPSHOT_ATTEMPTS_MAX:
+                watch.expired = 0
+                self._fail(watch, Unavailable(f"cannot watch: {message.reason}."))
+        elif message.code == TOO_MANY_WATCHERS:
+            self._fail(watch, Overloaded(f"cannot watch: {message.reason}."))
+        else:
+            self._fail(watch, refused(message))
+
+    def on_probe_answered(self, first_id: int) -> None:
+        """Fail the watches if a node that does not support them has answered the probe, and so is the leader."""
+        if first_id == self._probe:
+            self._probe = 0
+            self.end_all(
+                f"the leader runs {self._release}, which does not support watch. Upgrade the nodes, or move "
+                "leadership to an upgraded node",
+                Refused,
+            )
+
+    def on_probe_refused(self, message: QueryRefused, now_s: float) -> None:
+        if message.first_id != self._probe:
+            return
+        self._probe = 0
+        if message.code in _RETRIED:
+            self._retry.pause(now_s)
+            return
+        for watch in list(self._wanting):
+            self._fail(watch, refused(message))
+
+    # --- failing watches ---
+
+    def end_overdue(self, now_s: float, situation: Callable[[], str]) -> None:
+        """Close the dropped watches, and fail those that no node has served for their timeout."""
+        while self._dropped:
+            self.close(self._dropped.popleft())
+        for watch in [watch for watch in self._wanting if not watch.is_served]:
+            watch.deadline_s = min(watch.deadline_s, now_s + self._wanting[watch])
+            if watch.deadline_s <= now_s:
+                self._fail(watch, Unavailable(f"cannot watch: no leader has answered in time. {situation()}"))
+
+    def end_all(self, why: str, kind: type[ReplogError] = Unavailable) -> None:
+        """Fail all watches that are waiting for a batch; ``why`` goes into the error message."""
+        for watch in list(self._wanting):
+            self._fail(watch, kind(f"cannot watch: {why}."))
+
+    def _fail(self, watch: WatchState, error: ReplogError) -> None:
+        self.close(watch)
+        watch.error = error
+        self._wake(watch)

@@ -1,0 +1,186 @@
+"""``Watch``, the async iterator that ``Client.watch`` returns, with its batches and cursors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import starmap
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
+
+import anyio
+import attrs
+import msgspec
+from crc32c import crc32c
+
+from replog.state_machine import KEY_BYTES_MAX
+from replog.wire.watch_messages import WatchChanges
+
+from .arguments import not_shared, payload_checked
+from .core.watches import WatchState
+from .io_loop import IoLoop
+
+K_co = TypeVar("K_co", covariant=True)
+V_co = TypeVar("V_co", covariant=True)
+
+START: Final = "start"
+"""The cursor that resumes with a new snapshot."""
+_CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9a-f]{16})-([0-9a-f]{8})")
+"""A slot, the state's digest after it, and the checksum of the watched prefix."""
+
+
+class Change(msgspec.Struct, Generic[K_co, V_co], frozen=True):
+    """One write to a watched key, or one row of a snapshot.
+
+    Attributes:
+        key: The whole key, including the watched prefix.
+        value: The new value, or None if the key was deleted. A command may delete a key that does not exist.
+    """
+
+    key: K_co
+    value: V_co | None
+
+
+@attrs.frozen(kw_only=True)
+class WatchBatch(Generic[K_co, V_co]):
+    """A page of a snapshot, or the writes of one or more whole commands.
+
+    Attributes:
+        changes: The rows in key order, or the writes in log order. A key appears once for each command that wrote it.
+            Only a page of a snapshot can be empty.
+        reset: Whether a snapshot begins with this batch. Drop the local copy before applying ``changes``.
+        is_complete: Whether the local copy equals the state at ``slot`` after this batch. It is False only for a page
+            of a snapshot that has more pages.
+        slot: The last log slot whose writes are included.
+        cursor: Pass it to ``Client.watch`` as ``after`` to continue after this batch. Store it together with the copy.
+    """
+
+    changes: Sequence[Change[K_co, V_co]]
+    reset: bool
+    is_complete: bool
+    slot: int
+    cursor: str
+
+
+class Watchable(Protocol[K_co, V_co]):
+    """A key prefix together with the decoding of its rows, such as a table. ``Client.watch`` accepts it."""
+
+    @property
+    def watch_prefix(self) -> bytes:
+        """The prefix of all stored keys."""
+        ...
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[K_co, V_co | None]:
+        """Decode a stored key, which includes the prefix, and its value, which is None for a deletion."""
+        ...
+
+
+def encode_cursor(prefix: bytes, slot: int, digest: bytes) -> str:
+    """Return the cursor of a position in the changes under ``prefix``."""
+    return f"{slot}-{digest.hex()}-{crc32c(prefix):08x}" if digest else START
+
+
+def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
+    """Return the slot and digest of a cursor. The digest is empty if the watch must start with a snapshot.
+
+    Raises:
+        TypeError: The cursor is not a string.
+        ValueError: The string is not a cursor, or is the cursor of another prefix.
+    """
+    if not isinstance(cursor, str | None):
+        raise TypeError(f"after must be the cursor of a batch, which is a str, not {type(cursor).__name__}")
+    if not cursor or cursor == START:
+        return 0, b""
+    found = _CURSOR.fullmatch(cursor)
+    if found is None:
+        raise ValueError(f"after={cursor!r:.100} is not a cursor; pass batch.cursor unchanged, or omit it")
+    if int(found[3], 16) != crc32c(prefix):
+        raise ValueError(
+            f"the cursor {cursor!r} is from a watch of another prefix than {prefix!r:.100}; omit it to start with a "
+            "snapshot"
+        )
+    return int(found[1]), bytes.fromhex(found[2])
+
+
+class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
+    """An endless async iterator over the changes to the keys with a prefix. ``Client.watch`` creates it.
+
+    It stays usable after a step is cancelled or raises, and then continues without losing a change. Only one task may
+    wait for a batch at a time. Close it with ``aclose`` or ``async with``; a watch that is no longer referenced closes
+    itself.
+    """
+
+    __reduce__ = not_shared
+
+    def __init__(
+        self,
+        io_loop: IoLoop,
+        check_usable: Callable[[], None],
+        source: bytes | Watchable[K_co, V_co],
+        after: str | None,
+        timeout_s: float,
+    ) -> None:
+        self._is_closed = True  # for __del__, if an argument is refused
+        self._decode: Callable[[bytes, bytes | None], tuple[Any, Any]] | None = getattr(source, "decode_change", None)
+        prefix = payload_checked(getattr(source, "watch_prefix", source), "the prefix to watch")  # type: ignore[arg-type]
+        if len(prefix) > KEY_BYTES_MAX:
+            raise ValueError(f"the prefix to watch has {len(prefix):,} bytes, but a key has at most {KEY_BYTES_MAX}")
+        self._state = WatchState(prefix, *decode_cursor(prefix, after))
+        self._io_loop = io_loop
+        self._check_usable = check_usable
+        self._timeout_s = timeout_s
+        self._is_closed = self._is_read = False
+
+    async def __anext__(self) -> WatchBatch[K_co, V_co]:
+        if self._is_read:
+            raise RuntimeError("another task is already waiting for this watch's next batch; call watch() in each task")
+        self._is_read = True
+        try:
+            message = await self._wait()
+        finally:
+            self._is_read = False
+        batch = self._batch(message)  # if decoding raises, the message stays for the next step
+        self._state.batch = None
+        self._io_loop.want(self._state, self._timeout_s)  # fetch the next batch while the caller handles this one
+        return batch
+
+    async def _wait(self) -> WatchChanges:
+        state = self._state
+        if not self._is_closed:
+            self._check_usable()
+            self._io_loop.want(state, self._timeout_s)
+            is_waiting = state.batch is None and state.error is None
+            await (self._io_loop.park(state) if is_waiting else anyio.lowlevel.checkpoint())
+        if self._is_closed:
+            raise StopAsyncIteration
+        if state.batch is not None:
+            return state.batch
+        error, state.error = state.error, None
+        assert error is not None
+        raise error
+
+    def _batch(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
+        pairs = message.changes if self._decode is None else starmap(self._decode, message.changes)
+        changes: list[Change[Any, Any]] = list(starmap(Change, pairs))
+        return WatchBatch(
+            changes=changes,
+            reset=message.is_reset,
+            is_complete=message.is_complete,
+            slot=message.slot,
+            cursor=encode_cursor(self._state.prefix, message.slot, message.digest if message.is_complete else b""),
+        )
+
+    async def aclose(self) -> None:
+        """End the watch. A task that is waiting for a batch sees the iteration end."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._io_loop.close_watch(self._state)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __del__(self) -> None:
+        if not self._is_closed:
+            self._io_loop.watches.drop(self._state)

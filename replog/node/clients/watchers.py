@@ -1,0 +1,444 @@
+"""Serve watches on the leader: first a snapshot of a key prefix, then the writes of every later slot (sans-IO).
+
+A watch starts like a linearizable read, so its snapshot includes every acknowledged write. Afterwards the node stores
+only each watcher's position. It sends one batch per request, read from the shared change history
+(``apply.change_feed``), so nothing queues up for a slow watcher. A watcher whose position has left the history gets a
+new snapshot.
+
+Changes are sent in *rounds*. A round reads the history once for all watchers at the same position. It is followed by a
+pause in proportion to its work, which bounds the share of time that watchers can take from writes. On a quiet cluster
+the pause is a few microseconds, and a change leaves in the same turn as the reply to its command.
+
+While the leader has watchers, it asks the other members to keep a history too, so that watches resume after a failover.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import attrs
+
+from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, ChangeFeed, Page, Position, Write
+from replog.node.event_log import EventLog
+from replog.node.interface.client_link import ClientLink, SendToClient
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.effects import ReadReady, Refusal
+from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
+from replog.wire.client_messages import RequestRefused
+from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, WatchChanges, WatchProgress, WatchStart
+
+from .position import NodePosition
+from .refusals import REASONS
+
+SNAPSHOTS_MAX: Final = 32
+"""The most snapshots of more than one page that are open at a time. Each holds an LMDB reader. Further ones wait."""
+TURN_BYTES: Final = 4 * 2**20
+"""No further batch is produced in a turn that has produced this many bytes."""
+PAUSE_MAX_S: Final = 0.05
+"""The longest pause between two rounds."""
+_PAUSE_PER_BATCH_S: Final = 0.001
+_PAUSE_PER_ITEM_S: Final = 0.000_002
+"""The pause for each write that a round reads or sends, and for each watcher that it examines."""
+PROGRESS_INTERVAL_S: Final = 0.5
+"""How often watchers without changes are told their position. With very many watchers the interval is longer."""
+
+
+class _Phase(enum.Enum):
+    UNCONFIRMED = "waits for a quorum to confirm this node's leadership"
+    SNAPSHOT_WANTED = "waits for its snapshot to be opened"
+    PAGE_WANTED = "has asked for the next page of its open snapshot"
+    PAGE_HELD = "has a page that may not leave the node yet"
+    CHANGES_WANTED = "has asked for the changes after its position"
+    ANSWERED = "has not asked for its next batch yet"
+
+
+@attrs.define(eq=False)
+class _Watcher:
+    """One watch of one client.
+
+    Attributes:
+        number: An id that is unique on this node.
+        watch: The client's id of the watch.
+        position: The state whose changes have all been sent, or that the snapshot shows.
+        reported_slot: The slot of the last position that was sent to the client.
+        is_large: Whether the prefix was found to have more rows than one page.
+    """
+
+    number: int
+    link: ClientLink
+    watch: int
+    prefix: bytes
+    position: Position
+    phase: _Phase = _Phase.ANSWERED
+    reported_slot: Slot = BEFORE_LOG
+    is_large: bool = False
+    held: WatchChanges | None = None
+
+
+@attrs.define
+class _Confirmation:
+    """The linearizable read that some new watchers share. ``slot`` is its read index once a quorum has confirmed it."""
+
+    read_id: int
+    last_number: int
+    slot: Slot | None = None
+
+
+class Watchers:
+    """The watches of all clients of one node, and the node's retention of changes.
+
+    Args:
+        send: Queues a message for a client.
+        redirect: Sends the leader's address to a client.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        options: NodeOptions,
+        log: EventLog,
+        *,
+        send: SendToClient,
+        redirect: Callable[[ClientLink], None],
+    ) -> None:
+        self._replica = replica
+        self._position = position
+        self._options = options
+        self._log = log
+        self._send = send
+        self._redirect = redirect
+        self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
+        self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
+        """The watchers in each phase, in order of arrival."""
+        self._snapshot_deadlines: dict[_Watcher, float] = {}
+        """The watchers that have an open snapshot, earliest deadline first."""
+        self._confirmation: _Confirmation | None = None
+        self._last_number = 0
+        self._round_at_s = self._progress_at_s = self._retain_until_s = -math.inf
+        self._served_through = BEFORE_LOG
+        """No watcher that wants changes has a position before this slot."""
+        self._is_progress_unreported = False
+        self._turn_bytes = 0
+        self.count = 0
+        self.is_retaining = False
+        self.deadline_s = math.inf
+        """When ``serve`` must be called again if no event arrives."""
+        self.batches_sent = self.snapshots_begun = self.snapshots_expired = self.cursors_missed = self.refused = 0
+
+    def sizes(self) -> list[Size]:
+        return [
+            Size("watchers", self.count, self._options.watchers_max),
+            Size("watch snapshots", len(self._snapshot_deadlines), SNAPSHOTS_MAX),
+        ]
+
+    @property
+    def _feed(self) -> ChangeFeed:
+        return self._position.applier.feed
+
+    # --- requests ---
+
+    def start(self, link: ClientLink, message: WatchStart) -> None:
+        """Register a watch, or refuse it."""
+        self.cancel(link, message.watch)
+        if not self._replica.is_leading:
+            self._send_away(link, message.watch)
+        elif self.count >= (count_max := self._options.watchers_max):
+            self.refused += 1
+            reason = f"the leader already serves {count_max:,} watches; close some, or raise [node] watchers_max"
+            self._send(link, RequestRefused(message.watch, TOO_MANY_WATCHERS, reason), 0)
+        else:
+            self._last_number += 1
+            position = Position(Slot(message.slot), message.digest)
+            watcher = _Watcher(self._last_number, link, message.watch, message.prefix, position)
+            self._by_link.setdefault(link, {})[message.watch] = watcher
+            self._set_count(self.count + 1)
+            self._move(watcher, _Phase.UNCONFIRMED)
+            self._retain(is_wanted=True)
+
+    def next(self, link: ClientLink, watch: int) -> None:
+        """Record that a client wants the next batch of a watch. The watch may have been refused in the meantime."""
+        watcher = self._by_link.get(link, {}).get(watch)
+        if watcher is not None and watcher.phase is _Phase.ANSWERED:
+            self._move(watcher, _Phase.PAGE_WANTED if watcher in self._snapshot_deadlines else _Phase.CHANGES_WANTED)
+
+    def cancel(self, link: ClientLink, watch: int) -> None:
+        """End a watch, if it exists."""
+        watcher = self._by_link.get(link, {}).pop(watch, None)
+        if watcher is None:
+            return
+        if not self._by_link[link]:
+            del self._by_link[link]
+        del self._in_phase[watcher.phase][watcher]
+        self._close_snapshot(watcher)
+        self._set_count(self.count - 1)
+
+    def forget(self, link: ClientLink) -> None:
+        """End the watches of a client that has disconnected."""
+        for watch in list(self._by_link.get(link, ())):
+            self.cancel(link, watch)
+
+    def send_all_away(self) -> None:
+        """End all watches because this node has stopped leading or its state is replaced. The clients start again."""
+        for link, watchers in list(self._by_link.items()):
+            for watch in list(watchers):
+                self.cancel(link, watch)
+                self._send_away(link, watch)
+
+    def _send_away(self, link: ClientLink, watch: int) -> None:
+        self._send(link, RequestRefused(watch, Refusal.NOT_LEADER.value, REASONS[Refusal.NOT_LEADER]), 0)
+        self._redirect(link)
+
+    def _set_count(self, count: int) -> None:
+        self.count = count
+        self._replica.on_watched(is_watched=count > 0)
+        if not count:
+            self._confirmation, self.deadline_s = None, math.inf
+
+    def _move(self, watcher: _Watcher, phase: _Phase) -> None:
+        self._in_phase[watcher.phase].pop(watcher, None)
+        self._in_phase[phase][watcher] = None
+        watcher.phase = phase
+        if phase is _Phase.CHANGES_WANTED and watcher.position.slot < self._served_through:
+            self._served_through = watcher.position.slot
+
+    # --- retention ---
+
+    def update_retention(self, now_s: float) -> None:
+        """Keep a change history while any client watches the cluster, and for ``watch_linger_s`` afterwards."""
+        if self.count or self._replica.has_heard_of_watchers:
+            self._replica.has_heard_of_watchers = False
+            self._retain_until_s = now_s + self._options.watch_linger_s
+        self._retain(is_wanted=now_s < self._retain_until_s)
+
+    def _retain(self, *, is_wanted: bool) -> None:
+        if is_wanted != self.is_retaining:
+            self.is_retaining, applier = is_wanted, self._position.applier
+            bytes_max = self._options.watch_history_bytes if is_wanted else 0
+            applier.feed.retain(bytes_max, applier.applied_through, applier.is_inside_slot)
+
+    def before_state_replaced(self) -> None:
+        """Drop everything that refers to the current state. The leader's next heartbeat starts a new history."""
+        self.send_all_away()
+        self.is_retaining = False
+
+    # --- starting ---
+
+    def on_confirmed(self, reads: Iterable[ReadReady]) -> None:
+        """Note the read index of the new watchers, if their read is among the confirmed ``reads``."""
+        confirmation = self._confirmation
+        for ready in reads:
+            if confirmation is not None and confirmation.read_id in ready.read_ids:
+                confirmation.slot = ready.slot
+
+    def on_read_refused(self, read_id: int) -> None:
+        """Start over if the new watchers' read was refused, because this node's ballot has ended."""
+        if self._confirmation is not None and self._confirmation.read_id == read_id:
+            self._confirmation = None
+
+    def _confirm(self, through: Slot) -> bool:
+        """Start the watchers whose read index has been reached. Return whether a new read was begun for the others."""
+        unconfirmed, confirmation = self._in_phase[_Phase.UNCONFIRMED], self._confirmation
+        if confirmation is not None:
+            if confirmation.slot is None or confirmation.slot > through:
+                return False
+            self._confirmation = None
+            for watcher in [watcher for watcher in unconfirmed if watcher.number <= confirmation.last_number]:
+                self._resume(watcher)
+        if not unconfirmed:
+            return False
+        self._last_number += 1
+        read_id = -self._last_number  # clients' reads have positive ids
+        if self._replica.read(read_id) is None:
+            self._confirmation = _Confirmation(read_id, self._last_number)
+        return self._confirmation is not None
+
+    def _resume(self, watcher: _Watcher) -> None:
+        position = watcher.position
+        if position.digest and self._feed.changes(position, position.slot, []) is not None:
+            self._move(watcher, _Phase.CHANGES_WANTED)
+            self._report_progress(watcher)
+        else:
+            self.cursors_missed += bool(position.digest)
+            self._move(watcher, _Phase.SNAPSHOT_WANTED)
+
+    # --- serving ---
+
+    def needs_whole_slot(self) -> bool:
+        """Return whether a watcher waits for a snapshot, which cannot be opened while a slot is partly applied."""
+        return self.count > 0 and bool(self._in_phase[_Phase.SNAPSHOT_WANTED])
+
+    def serve(self, now_s: float, through: Slot, is_over: Callable[[], bool], *, is_state_full: bool) -> bool:
+        """Answer the watchers' open requests, and return whether there is more to do immediately.
+
+        Args:
+            through: The last applied slot whose writes may leave this node.
+            is_state_full: Whether the state cannot be flushed. Open snapshots keep LMDB from reusing pages.
+        """
+        if not self._replica.is_leading:
+            self.send_all_away()
+            return False
+        self._turn_bytes, self.deadline_s = 0, math.inf
+        self._expire_snapshots(math.inf if is_state_full else now_s)
+        is_more = self._confirm(through)
+        if self._served_through < through:
+            self._send_changes(now_s, through)
+        if self._is_progress_unreported:
+            self._send_progress(now_s)
+        is_more = self._send_pages(now_s, through, is_over, may_open=not is_state_full) or is_more
+        if self._snapshot_deadlines:
+            self.deadline_s = min(self.deadline_s, next(iter(self._snapshot_deadlines.values())))
+        return is_more
+
+    def _answer(self, watcher: _Watcher, message: WatchChanges) -> None:
+        size = _size_of(message.changes)
+        self._send(watcher.link, message, size)
+        self._turn_bytes += size
+        self.batches_sent += 1
+        watcher.reported_slot = watcher.position.slot
+        self._move(watcher, _Phase.ANSWERED)
+
+    # --- changes ---
+
+    def _send_changes(self, now_s: float, through: Slot) -> None:
+        """Run a round unless the last one's pause still lasts. The watchers that are furthest ahead go first."""
+        if now_s >= self._round_at_s:
+            wanting = self._in_phase[_Phase.CHANGES_WANTED]
+            groups: dict[Position, list[_Watcher]] = {}
+            for watcher in wanting:
+                if watcher.position.slot < through and not watcher.link.unsent_bytes:
+                    groups.setdefault(watcher.position, []).append(watcher)
+            if groups:
+                self._round_at_s = now_s + self._run_round(groups, through)
+            self._served_through = min([through, *(watcher.position.slot for watcher in wanting)])
+        if self._served_through < through and now_s < self._round_at_s:
+            self.deadline_s = self._round_at_s
+
+    def _run_round(self, groups: dict[Position, list[_Watcher]], through: Slot) -> float:
+        """Serve groups of watchers until the round has done its share of work. Return the pause that must follow."""
+        batches_before, items = self.batches_sent, len(self._in_phase[_Phase.CHANGES_WANTED])
+        newest = max(groups, key=lambda position: position.slot)
+        items += self._serve_group(groups.pop(newest), through)
+        for group in groups.values():
+            items += self._serve_group(group, through)
+            if items * _PAUSE_PER_ITEM_S >= PAUSE_MAX_S or self._turn_bytes >= TURN_BYTES:
+                break
+        further_batches = max(0, self.batches_sent - batches_before - 1)
+        return min(PAUSE_MAX_S, items * _PAUSE_PER_ITEM_S + further_batches * _PAUSE_PER_BATCH_S)
+
+    def _serve_group(self, group: list[_Watcher], through: Slot) -> int:
+        """Advance watchers that have the same position, and return the number of writes read and sent."""
+        found = self._feed.changes(group[0].position, through, [watcher.prefix for watcher in group])
+        if found is None:
+            self.cursors_missed += len(group)
+            for watcher in group:
+                self._move(watcher, _Phase.SNAPSHOT_WANTED)
+            return 0
+        position, items, bytes_end = found.position, found.scanned, self._turn_bytes + TURN_BYTES
+        for watcher, writes in zip(group, found.by_prefix, strict=True):
+            if not writes:
+                watcher.position, self._is_progress_unreported = position, True
+            elif self._turn_bytes < bytes_end:
+                watcher.position = position
+                items += len(writes)
+                self._answer(watcher, WatchChanges(watcher.watch, writes, position.slot, position.digest))
+        return items
+
+    def _send_progress(self, now_s: float) -> None:
+        if now_s < self._progress_at_s:
+            self.deadline_s = min(self.deadline_s, self._progress_at_s)
+            return
+        self._progress_at_s = now_s + max(PROGRESS_INTERVAL_S, self.count * _PAUSE_PER_BATCH_S)
+        self._is_progress_unreported = False
+        for watcher in self._in_phase[_Phase.CHANGES_WANTED]:
+            if watcher.reported_slot < watcher.position.slot and not watcher.link.unsent_bytes:
+                self._report_progress(watcher)
+
+    def _report_progress(self, watcher: _Watcher) -> None:
+        position = watcher.position
+        watcher.reported_slot = position.slot
+        self._send(watcher.link, WatchProgress(watcher.watch, position.slot, position.digest), 0)
+
+    # --- snapshots ---
+
+    def _send_pages(self, now_s: float, through: Slot, is_over: Callable[[], bool], *, may_open: bool) -> bool:
+        """Send snapshot pages until the turn's time or bytes are used up. Return whether that ended the work."""
+        held = self._in_phase[_Phase.PAGE_HELD]
+        for watcher in [watcher for watcher in held if watcher.position.slot <= through]:
+            self._release(watcher)
+        wanting = list(self._in_phase[_Phase.PAGE_WANTED])
+        if not (held or self._position.applier.is_inside_slot):  # no further page is read while some are held
+            wanting += self._in_phase[_Phase.SNAPSHOT_WANTED]
+        is_spent = False
+        for watcher in wanting:
+            if watcher.link.unsent_bytes:
+                continue
+            if is_spent:
+                return True
+            is_first = watcher.phase is _Phase.SNAPSHOT_WANTED
+            page = self._first_page(watcher, now_s, may_open) if is_first else self._next_page(watcher)
+            if page is not None:
+                self._send_page(watcher, page, through, is_first=is_first)
+                is_spent = self._turn_bytes >= TURN_BYTES or is_over()
+        return False
+
+    def _first_page(self, watcher: _Watcher, now_s: float, may_open: bool) -> Page | None:
+        """Begin a watcher's snapshot, or return None if it must wait. A snapshot of one page needs no LMDB reader."""
+        applied_through = self._position.applied_through
+        page = (
+            None
+            if watcher.is_large
+            else self._feed.only_page(watcher.prefix, applied_through, self._options.watch_page_bytes)
+        )
+        if page is None:
+            watcher.is_large = True
+            may_open = may_open and len(self._snapshot_deadlines) < SNAPSHOTS_MAX
+            if not (may_open and self._feed.open_snapshot(watcher.number, watcher.prefix, applied_through)):
+                return None
+            self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
+            page = self._next_page(watcher)
+        self.snapshots_begun += 1
+        return page
+
+    def _next_page(self, watcher: _Watcher) -> Page:
+        return self._feed.next_page(watcher.number, self._options.watch_page_bytes)
+
+    def _send_page(self, watcher: _Watcher, page: Page, through: Slot, *, is_first: bool) -> None:
+        position = watcher.position = page.position
+        if page.is_last:
+            self._close_snapshot(watcher)
+        watcher.held = WatchChanges(watcher.watch, page.rows, position.slot, position.digest, is_first, page.is_last)
+        if position.slot <= through:
+            self._release(watcher)
+        else:
+            self._turn_bytes += _size_of(page.rows)
+            self._move(watcher, _Phase.PAGE_HELD)
+
+    def _release(self, watcher: _Watcher) -> None:
+        message, watcher.held = watcher.held, None
+        assert message is not None
+        self._answer(watcher, message)
+
+    def _close_snapshot(self, watcher: _Watcher) -> None:
+        if self._snapshot_deadlines.pop(watcher, None) is not None:
+            self._feed.close_snapshot(watcher.number)
+
+    def _expire_snapshots(self, now_s: float) -> None:
+        for watcher in [watcher for watcher, at_s in self._snapshot_deadlines.items() if at_s <= now_s]:
+            self.snapshots_expired += 1
+            self._log.warning("watch_snapshot_expired", other=watcher.link.peer_address)
+            self.cancel(watcher.link, watcher.watch)
+            reason = (
+                f"the watch's snapshot was not read within {self._options.watch_snapshot_timeout_s:g} s, or the "
+                "leader's disk is full; read faster, watch a longer prefix, or raise [node] watch_snapshot_timeout_s"
+            )
+            self._send(watcher.link, RequestRefused(watcher.watch, SNAPSHOT_EXPIRED, reason), 0)
+
+
+def _size_of(writes: list[Write]) -> int:
+    return sum([len(key) + len(value or b"") for key, value in writes]) + WRITE_OVERHEAD_BYTES * len(writes)

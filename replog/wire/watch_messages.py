@@ -1,0 +1,78 @@
+"""The messages of a watch. They share the client's connection to the leader with commands and reads.
+
+The client sends ``WatchStart``, and the node answers with at most one ``WatchChanges``. The client asks for each
+further one with ``WatchNext``, so a watcher that stops reading costs the node no buffer space. A node that ends a watch
+sends ``RequestRefused`` with the watch's id.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from replog.paxos.ballot import Count
+from replog.state_machine import KEY_BYTES_MAX
+
+TOO_MANY_WATCHERS: Final = "too_many_watchers"
+"""The refusal code for a watch beyond ``[node] watchers_max``."""
+SNAPSHOT_EXPIRED: Final = "snapshot_expired"
+"""The refusal code for a watch whose snapshot was closed before the client had read all of it."""
+
+Digest = Annotated[bytes, Meta(max_length=16)]
+
+
+class WatchStart(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=35):
+    """Starts a watch of the keys with ``prefix``, and asks for its first ``WatchChanges``.
+
+    Attributes:
+        watch: The watch's id. The client uses each request id once.
+        slot, digest: The position to resume after. With an empty digest, the watch starts with a snapshot.
+    """
+
+    watch: Count
+    prefix: Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
+    slot: Count = 0
+    digest: Digest = b""
+
+
+class WatchNext(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=36):
+    """Asks for the next ``WatchChanges`` of a watch. The node answers once it has any."""
+
+    watch: Count
+
+
+class WatchCancel(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=37):
+    """Ends a watch. There is no reply."""
+
+    watch: Count
+
+
+class WatchChanges(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=65):
+    """A page of a snapshot, or the writes of whole slots in log order.
+
+    Attributes:
+        changes: Keys with their new values. None is a deletion.
+        slot, digest: The position of the snapshot, or the position after the writes.
+        is_reset: Whether this is the first page of a snapshot.
+        is_complete: False for a page of a snapshot that has more pages.
+    """
+
+    watch: Count
+    changes: list[tuple[bytes, bytes | None]]
+    slot: Count
+    digest: Digest
+    is_reset: bool = False
+    is_complete: bool = True
+
+
+class WatchProgress(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=66):
+    """Reports that a watch has no changes up to a position. The client's request for changes stays open.
+
+    It keeps the position of a quiet watch within the history that other nodes retain.
+    """
+
+    watch: Count
+    slot: Count
+    digest: Digest

@@ -77,6 +77,8 @@ _HOMES = {
     "WatchBatch": "client",
     "Watchable": "client",
     "UnsupportedVersion": "errors",
+    "UpgradeResult": "client",
+    "UpgradeStatus": "client",
     "ask_query": "client",
     "ask_status": "client",
     "ask_transfer": "client",
@@ -108,6 +110,8 @@ if TYPE_CHECKING:
     from .client import Receipt as Receipt
     from .client import Timing as Timing
     from .client import TlsOptions as TlsOptions
+    from .client import UpgradeResult as UpgradeResult
+    from .client import UpgradeStatus as UpgradeStatus
     from .client import Watch as Watch
     from .client import Watchable as Watchable
     from .client import WatchBatch as WatchBatch

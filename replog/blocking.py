@@ -20,7 +20,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
 from . import client as client_module
-from .client import Answer, ClientOptions, Consistency, LogEntry, Members, NodeStatus, Receipt, TlsChoice
+from .client import (
+    Answer,
+    ClientOptions,
+    Consistency,
+    LogEntry,
+    Members,
+    NodeStatus,
+    Receipt,
+    TlsChoice,
+    UpgradeResult,
+    UpgradeStatus,
+)
 from .client.arguments import LEFT, not_shared, timeout_checked
 from .client.follow import FollowedLog as AsyncFollowedLog
 from .client.typed_calls import BlockingCalls
@@ -138,6 +149,18 @@ class Client(BlockingCalls):
             return self._runner.client.watch(prefix, after=after, timeout=timeout)
 
         return Watch(self._runner, self._runner.call(begin()))
+
+    def upgrade_status(self, *, timeout: float = 2.0) -> UpgradeStatus:
+        """Return the versions in force and those of each member. See ``replog.Client.upgrade_status``."""
+        return self._runner.call(self._runner.client.upgrade_status(timeout=timeout))
+
+    def finalize_upgrade(self, *, timeout: float = 30.0) -> UpgradeResult:
+        """Put the newest cluster version in force. See ``replog.Client.finalize_upgrade``."""
+        return self._runner.call(self._runner.client.finalize_upgrade(timeout=timeout))
+
+    def activate_version(self, version: int, *, timeout: float = 30.0) -> UpgradeResult:
+        """Put a version of the state machine in force. See ``replog.Client.activate_version``."""
+        return self._runner.call(self._runner.client.activate_version(version, timeout=timeout))
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
         """Return an endless iterator over the committed log entries. See ``replog.Client.follow``."""

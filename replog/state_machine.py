@@ -203,6 +203,7 @@ class StateMachine(abc.ABC):
 
     _replog_versions: tuple[int, int] = (1, 1)
     """The declared ``min_version`` and ``version``."""
+    """The declared ``min_version`` and ``version``."""
 
     def __init_subclass__(
         cls, *, version: int | None = None, min_version: int | None = None, **arguments: object

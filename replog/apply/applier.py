@@ -70,7 +70,7 @@ from .timer_runner import TimerRunner
 from .timers import Timers
 from .tracebacks import TracebackLog
 from .version_gate import VersionGate
-from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions
+from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
 
 _T = TypeVar("_T")
 
@@ -176,8 +176,23 @@ class Applier:
         self._timer_runner = TimerRunner(self._timers, self._loop, self._pace)
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
-        if self.log_time_ms and not self.is_bare:
-            self._gate.check(Slot(self.applied_through + 1), self.versions)
+        if self.log_time_ms:
+            self._check_versions()
+
+    def _check_versions(self) -> None:
+        """Stop applying if the state machine lacks the version in force.
+
+        Code that is too new may still continue from a peer's snapshot, so a node gives up its state as if it were
+        refuted. ``node.driver.upgrades`` stops the node if no peer has such a snapshot.
+        """
+        if self.is_bare:
+            return
+        slot = Slot(self.applied_through + 1)
+        self._gate.check(slot, self.versions)
+        if self._gate.is_outdated:
+            if not self.code:
+                raise unsupported_machine(self.local_versions, self.versions, slot)
+            self.refutation = Refutation(slot, slot, b"", b"", "", is_explained=True, is_outdated=True)
 
     @property
     def versions(self) -> Versions:
@@ -276,8 +291,6 @@ class Applier:
         if isinstance(decoded, Batch):
             if ledger.is_checking:
                 recorder = self._loop.writer = WriteRecorder(self._store, run)
-            if not self._gate.is_supported:
-                self._gate.check_batch(slot, decoded.submissions, is_first=is_first)
             if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
                 self._begin_timeline(value, max(self.log_time_ms, decoded.time_ms))
             time_ms = self.log_time_ms = max(self.log_time_ms, decoded.time_ms)
@@ -359,6 +372,8 @@ class Applier:
             self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot
         self._outcomes = run.outcomes
+        if is_first and self.log_time_ms:  # the first batch runs no command, because no session is open
+            self._check_versions()
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
         """Apply a control entry, as a generator like ``_steps``. ``is_first`` marks the first batch of the log."""

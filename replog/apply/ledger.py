@@ -72,6 +72,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
         digest, certified_digest: This node's digest after ``last_slot``, and the certified one.
         certified_code: The fingerprint of the nodes that computed the certified digest; empty if they had several.
         is_explained: Whether different code can be the cause. If not, the machine or the hardware is at fault.
+        is_outdated: Whether the cause is no certificate, but a machine version that the code has dropped.
     """
 
     first_slot: Slot
@@ -80,6 +81,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
     certified_digest: bytes
     certified_code: str
     is_explained: bool
+    is_outdated: bool = False
 
     @property
     def slots(self) -> str:

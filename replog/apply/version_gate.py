@@ -46,12 +46,15 @@ from .versions import (
     LocalVersions,
     MigrationProgress,
     Versions,
-    describe_range,
     read_versions,
+    unsupported_machine,
 )
 
-_FOUNDING_START: Final = first_bytes_of(FoundCluster)
-_CLUSTER_ENTRY_STARTS: Final = (_FOUNDING_START, first_bytes_of(PrepareCluster), first_bytes_of(ActivateCluster))
+_CLUSTER_ENTRY_STARTS: Final = (
+    first_bytes_of(FoundCluster),
+    first_bytes_of(PrepareCluster),
+    first_bytes_of(ActivateCluster),
+)
 _DONE: Final = b"done"
 _MORE: Final = b"more"
 
@@ -72,44 +75,19 @@ class VersionGate:
         name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
         self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
         self.versions = read_versions(store)
-        self.is_supported = self._supports(self.versions)
-        """Whether the state machine's code has the version in force."""
         self._flushing_version = stored_version
         loop.machine_version = self.versions.machine
 
-    # --- the code's range ---
-
-    def _supports(self, versions: Versions) -> bool:
-        return self.local.machine_min <= versions.oldest_machine and versions.machine <= self.local.machine_max
-
-    def check_batch(self, slot: Slot, submissions: list[bytes], *, is_first: bool) -> None:
-        """Raise ``UnsupportedVersion`` unless the batch in ``slot`` may run. The first batch may set the version."""
-        if not (is_first and any(data.startswith(_FOUNDING_START) for data in submissions)):
-            self.check(slot, self.versions)
-
     def check(self, slot: Slot, versions: Versions) -> None:
-        """Raise ``UnsupportedVersion`` if the state machine cannot run ``slot`` under ``versions``."""
-        if self._supports(versions):
-            return
-        local = self.local
-        has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
-        if versions.machine > local.machine_max:
-            raise UnsupportedVersion(
-                f"this node's code is too old: {has}, but version {versions.machine} is in force at slot {slot:,}. "
-                f"The node stops before that slot and loses nothing. Start it with code that has version "
-                f"{versions.machine}."
-            )
-        needed = versions.oldest_machine
-        fact = (
-            f"version {needed} is in force"
-            if versions.migration is None
-            else f"the migration from version {needed} to {versions.machine} is unfinished"
-        )
-        raise UnsupportedVersion(
-            f"this node's code is too new: {has}, but {fact} at slot {slot:,}. The node stops before that slot and "
-            f"loses nothing. Start it with code whose min_version is at most {needed}. Raise min_version only after "
-            "`replog upgrade activate` has finished on every node."
-        )
+        """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code."""
+        _check_cluster_version(slot, versions.cluster)
+        if versions.machine > self.local.machine_max:
+            raise unsupported_machine(self.local, versions, slot)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the state needs a machine version that the code has dropped."""
+        return self.versions.oldest_machine < self.local.machine_min
 
     # --- entries ---
 
@@ -146,7 +124,6 @@ class VersionGate:
                 after = replace(before, migration=_after_step(progress, reply, has_failed=has_failed))
             case _:
                 assert_never(entry)
-        _check_cluster_version(run.slot, after.cluster)
         self.check(run.slot, after)
         if after != before:
             self._set(after)
@@ -197,7 +174,7 @@ class VersionGate:
         return _MORE + cursor
 
     def _set(self, versions: Versions) -> None:
-        self.versions, self.is_supported = versions, self._supports(versions)
+        self.versions = versions
         self._loop.machine_version = versions.machine
         self._store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
         self._prepare(versions.cluster)

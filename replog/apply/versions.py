@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from replog.errors import UnsupportedVersion
 from replog.state_machine import StateMachine, version_range
 
 from .submissions import FoundCluster
@@ -90,6 +91,26 @@ def read_versions(store: Records) -> Versions:
 def founding_entry(machine: StateMachine) -> bytes:
     """Return the first submission of a new cluster, which puts the newest versions in force."""
     return msgspec.msgpack.encode(FoundCluster(NEWEST_CLUSTER_VERSION, version_range(machine)[1]))
+
+
+def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> UnsupportedVersion:
+    """Return the error that stops a node whose state machine lacks a version that ``slot`` needs."""
+    has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
+    stop = "The node stops before that slot and loses nothing."
+    if versions.machine > local.machine_max:
+        return UnsupportedVersion(
+            f"this node's code is too old: {has}, but version {versions.machine} is in force at slot {slot:,}. {stop} "
+            f"Start it with code that has version {versions.machine}."
+        )
+    needed = versions.oldest_machine
+    fact = f"version {needed} is in force"
+    if versions.migration is not None:
+        fact = f"the migration from version {needed} to {versions.machine} is unfinished"
+    return UnsupportedVersion(
+        f"this node's code is too new: {has}, but {fact} at slot {slot:,}. {stop} Start it with code whose min_version "
+        f"is at most {needed}, or while a member that has finished `replog upgrade activate {local.machine_min}` can "
+        "send it a snapshot."
+    )
 
 
 def describe_range(oldest: int, newest: int) -> str:

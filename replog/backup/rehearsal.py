@@ -1,8 +1,9 @@
 """Rehearses a deploy: replays a backup and its log archive with new code, and finds where the results differ.
 
-The archive's digests show *that* the new code computes another state. The old code shows *where*: it replays the same
-slots in a second process, so that it may have the same module names or another Python, and the two are compared command
-by command. The replay runs in temporary directories, and no cluster is contacted.
+The digests in the archive's headers and certificates show *that* the new code computes another state. The old code
+shows *where*: it replays the same slots in a second process, so that it may have the same module names or another
+Python, and the two are compared command by command. The replay runs in temporary directories, and no cluster is
+contacted.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, closing
 from itertools import zip_longest
@@ -94,7 +96,7 @@ class Rehearsal:
     Attributes:
         first_slot, last_slot: The slots that were replayed.
         commands: The number of commands in them.
-        compared_through: The last slot up to which the new code is known to give the same results; 0 if there is none.
+        compared_through: The last slot up to which the new code is known to give the same results.
         difference: The first difference, or None.
     """
 
@@ -124,36 +126,47 @@ def rehearse(
         segments = segments_after(archive, opened.facts)
     if not segments:
         raise Refused(f"the archive {archive} has no slot after the backup's slot {first - 1:,}; use an older backup.")
-    recorded = {slot: digest for slot, digest in digests_of(segments).items() if slot >= first}
-    if not recorded and old is None:
-        raise Refused(
-            f"the archive {archive} records no digest after the backup's slot {first - 1:,}, so there is nothing to "
-            "compare with. Use an older backup or a longer archive, or name the old code with --old-state-machine."
-        )
-    last, commands, compared_through, difference = BEFORE_LOG, 0, BEFORE_LOG, None
+    recorded = digests_of(segments)
+    last, commands, compared_through, difference = BEFORE_LOG, 0, Slot(first - 1), None
+    uncompared: deque[Slot] = deque()  # the slots with commands after ``compared_through``
     with ExitStack() as stack:
         news = stack.enter_context(closing(trace_replay(backup, archive, machine, progress)))
         olds = stack.enter_context(closing(_trace_in_child(backup, archive, old))) if old is not None else None
         for new in news:
             last, commands = new.slot, commands + len(new.commands)
+            if new.commands:
+                uncompared.append(new.slot)
             if olds is not None:
                 before = next(olds)
                 _check_old_code(before, recorded)
                 if before.digest != new.digest:
                     difference = _first_difference(new.slot, before.commands, new.commands)
             elif _contradicts_cluster(new, recorded):
-                difference = Difference(first_slot=max(first, Slot(compared_through + 1)), slot=new.slot)
+                end = new.certified_through if new.is_refuted else new.slot
+                suspects = [slot for slot in uncompared if slot <= end] or [end]
+                difference = Difference(first_slot=suspects[0], slot=suspects[-1])
             if difference is not None:
                 break
-            if olds is not None or new.slot in recorded:
-                compared_through = new.slot
+            is_compared = olds is not None or new.slot in recorded
+            compared_through = new.slot if is_compared else max(compared_through, new.certified_through)
+            while uncompared and uncompared[0] <= compared_through:
+                uncompared.popleft()
+    if difference is None and compared_through < first:
+        raise Refused(
+            f"the archive {archive} records no digest after the backup's slot {first - 1:,}, so there is nothing to "
+            "compare with. Use an older backup or a longer archive, or name the old code with --old-state-machine."
+        )
     return Rehearsal(
-        first_slot=first, last_slot=last, commands=commands, compared_through=compared_through, difference=difference
+        first_slot=first,
+        last_slot=last,
+        commands=commands,
+        compared_through=compared_through if uncompared or difference else last,
+        difference=difference,
     )
 
 
 def _contradicts_cluster(trace: SlotTrace, recorded: dict[Slot, str]) -> bool:
-    return recorded.get(trace.slot, trace.digest) != trace.digest
+    return trace.is_refuted or recorded.get(trace.slot, trace.digest) != trace.digest
 
 
 def _check_old_code(trace: SlotTrace, recorded: dict[Slot, str]) -> None:

@@ -20,7 +20,7 @@ from replog.apply.loader import load_state_machine
 from replog.apply.replay import defer_interrupts, flush_if_large
 from replog.apply.state_access import StagedState
 from replog.errors import ReplogError, error_text
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.state_machine import Command, Migration, State, StateMachine
 from replog.storage.state.backup_file import BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -45,11 +45,18 @@ class CommandTrace(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SlotTrace(msgspec.Struct, array_like=True, frozen=True):
-    """The commands of one slot, and the state digest after it in hex."""
+    """The commands of one slot, and the state digest after it in hex.
+
+    Attributes:
+        certified_through: The last slot for which the log so far has a certificate, that is, the replicas' digest.
+        is_refuted: Whether the replayed state contradicts that certificate.
+    """
 
     slot: Slot
     digest: str
     commands: list[CommandTrace]
+    certified_through: Slot
+    is_refuted: bool
 
 
 class _TracedMachine:
@@ -109,7 +116,8 @@ def trace_replay(
             with defer_interrupts():
                 applier.apply(slot, value)
             commands, traced.commands = traced.commands, []
-            yield SlotTrace(slot, applier.digest.hex(), commands)
+            certified_through = applier.code_state.certified_slot if applier.code_state else BEFORE_LOG
+            yield SlotTrace(slot, applier.digest.hex(), commands, certified_through, applier.is_refuted)
             flush_if_large(applier)
 
 

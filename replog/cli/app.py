@@ -66,10 +66,17 @@ _RECOVER_COMMANDS = (
     ("apply", "data.recover:apply", "Create a new cluster from a recovery plan."),
     ("verify", "data.recover:verify", "Check a recovered directory against its plan."),
 )
+_UPGRADE_COMMANDS = (
+    ("status", "cluster.upgrade:status", "Show the versions in force and those of each member."),
+    ("finalize", "cluster.upgrade:finalize", "Finish an upgrade of replog, which ends rollback."),
+    ("activate", "cluster.upgrade:activate", "Put a version of the state machine in force."),
+    ("rehearse", "data.rehearse:rehearse", "Replay real history with new code and compare the results."),
+)
 _BUNDLE = (("bundle", "cluster.debug_bundle:bundle", "Collect diagnostics from all nodes in one file."),)
 _GROUPS = (
     (_WATCHING, "leader", "Transfer leadership.", _TRANSFER),
     (_WATCHING, "member", "List and change the cluster's members.", _MEMBER_COMMANDS),
+    (_WATCHING, "upgrade", "Upgrade replog or the state machine.", _UPGRADE_COMMANDS),
     (_WATCHING, "log", "Read the log.", _TAIL),
     (_STARTING, "cert", "Manage TLS certificates.", _CERT_COMMANDS),
     (_BACKUP, "backup", "Create and manage backups.", _BACKUP_COMMANDS),

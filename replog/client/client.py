@@ -21,7 +21,7 @@ import attrs
 
 from replog.errors import ChangeRefused, ClusterReplaced, OutcomeUnknown, Refused, Unavailable, leaves
 from replog.net.dial import Dial, dial
-from replog.net.tls.credentials import TlsChoice, credentials_of
+from replog.net.tls.credentials import TlsChoice, credentials_of, read_once
 from replog.paxos.effects import NoChangeCode as Code
 from replog.wire.client_messages import (
     ChangeMembersAnswer,
@@ -34,6 +34,7 @@ from replog.wire.client_messages import (
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
+from .admin.upgrade import UpgradeResult, UpgradeStatus, ask_upgrade_status, request_upgrade, version_checked
 from .arguments import (
     count_checked,
     genesis_checked,
@@ -93,10 +94,11 @@ class Client(AsyncCalls):
         self._options = options or ClientOptions()
         self._random = random_module.Random()
         self._endpoints = Endpoints(endpoints, self._options, self._random)
+        self._tls = read_once(tls)
         self._dial: Dial = Dialer(
             self._endpoints,
             self._options.dial_timeout_s,
-            partial(dial, name=name_checked(name), credentials=credentials_of(tls)),
+            partial(dial, name=name_checked(name), credentials=credentials_of(self._tls)),
         )
         self._followers: weakref.WeakSet[Follower] = weakref.WeakSet()
         self._refusal: Exception | None = RuntimeError(
@@ -429,6 +431,61 @@ class Client(AsyncCalls):
                 message = f"the membership is unchanged: {answer.reason}; {advice_for(answer.code)}."
                 raise question.refused(ChangeRefused(message, code=answer.code))
             await anyio.sleep(pause_s)
+
+    async def upgrade_status(self, *, timeout: float = 2.0) -> UpgradeStatus:  # noqa: ASYNC109
+        """Return the versions in force, and the release, Python and state machine of each member.
+
+        Args:
+            timeout: Seconds to wait for each member.
+
+        Raises:
+            Unavailable: No node answered in time.
+        """
+        self._check_usable()
+        timeout_s = timeout_checked(timeout)
+        return await ask_upgrade_status(self._endpoints.addresses, timeout_s=timeout_s, tls=self._tls)
+
+    async def finalize_upgrade(self, *, timeout: float = 30.0) -> UpgradeResult:  # noqa: ASYNC109
+        """Put the newest cluster version in force. Afterwards no node can be rolled back to an older release.
+
+        The call does nothing if that version is already in force.
+
+        Args:
+            timeout: Seconds for the whole call.
+
+        Raises:
+            Refused: A member runs an older release or is not connected to the leader. The message names it.
+            OutcomeUnknown: The change was requested, but was not in force in time. Repeating the call is safe.
+            Unavailable: No leader was reached in time. Nothing was changed.
+        """
+        return await self._upgrade(0, timeout)
+
+    async def activate_version(self, version: int, *, timeout: float = 30.0) -> UpgradeResult:  # noqa: ASYNC109
+        """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
+
+        If the version is already in force, the call does nothing, except that it resumes a paused migration.
+
+        Args:
+            version: A version that the state machine's class declares on every member except witnesses.
+            timeout: Seconds for the whole call. A migration that takes longer continues, as the result reports.
+
+        Raises:
+            Refused: A member lacks the version or is not connected to the leader, a newer version is in force, or a
+                step of the migration failed. The message says which.
+            OutcomeUnknown: The change was requested, but was not in force in time. Repeating the call is safe.
+            Unavailable: No leader was reached in time. Nothing was changed.
+        """
+        return await self._upgrade(version_checked(version), timeout)
+
+    async def _upgrade(self, machine_version: int, timeout: float) -> UpgradeResult:  # noqa: ASYNC109
+        self._check_usable()
+        return await request_upgrade(
+            self._endpoints.addresses,
+            machine_version,
+            timeout_s=timeout_checked(timeout),
+            tls=self._tls,
+            cluster=self._io_loop.cluster,
+        )
 
     @property
     def reconnects(self) -> int:

@@ -41,7 +41,7 @@ HELLO_BYTES_MAX = 4096
 MESSAGES_MAX = 65_536
 """The most messages in one frame to a node. It also limits the total reads, and members, in a client's frame."""
 _MAGIC = 0xA7
-_FIRST_FRAME_VERSION = 1
+_FIRST_RELEASE_FORMAT = 1
 TLS_HANDSHAKE = 0x16
 """The first byte of a TLS connection. No replog frame starts with it."""
 _HEADER = struct.Struct(">BBBHII")
@@ -184,7 +184,7 @@ def encode_first_release_refusal(node: int) -> bytes:
         "7792e108): upgrade this program"
     )
     payload = _encoder.encode((b"", node, b"", refusal))
-    return _HEADER.pack(_MAGIC, _FIRST_FRAME_VERSION, Kind.WELCOME, 0, len(payload), crc32c.crc32c(payload)) + payload
+    return _HEADER.pack(_MAGIC, _FIRST_RELEASE_FORMAT, Kind.WELCOME, 0, len(payload), crc32c.crc32c(payload)) + payload
 
 
 def decode_payload(kind: Kind, payload: bytes | memoryview, wanted: type[_T]) -> _T:
@@ -294,7 +294,7 @@ class FrameSplitter:
             return FrameError("the other end uses TLS, but this end does not: its [tls] mode is off")
         if magic != _MAGIC or reserved != 0:
             return FrameError("the received bytes are not a replog frame; check whether another program uses this port")
-        if version == _FIRST_FRAME_VERSION:
+        if version == _FIRST_RELEASE_FORMAT:
             return FirstReleaseFrame(
                 f"received frame format {version} of the first release (commit 7792e108), but replog {RELEASE} uses "
                 f"{FRAME_VERSION}: upgrade the other end"

@@ -45,6 +45,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         python: The Python version, or empty if unknown.
         machine: The state machine's class as ``module:Class``. Empty if it is unknown or the node is a witness.
         machine_min, machine_max: The range of versions that the state machine declares.
+        oldest_machine: The oldest machine version that the node's state still needs (``Versions.oldest_machine``).
     """
 
     release: Text = "0.1.0"
@@ -59,6 +60,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
     machine: Text = ""
     machine_min: Version = 1
     machine_max: Version = 1
+    oldest_machine: Version = 1
 
     @property
     def required_version(self) -> int:

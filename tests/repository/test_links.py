@@ -48,7 +48,7 @@ def test_the_files_and_tests_that_a_page_names_exist(page: Path) -> None:
 @each_page
 def test_the_commands_and_flags_that_a_page_names_exist(page: Path) -> None:
     known = commands.commands()
-    for text in re.findall(r"`(replog (?!upgrade)[a-z][^`\n]*)`", page.read_text()):
+    for text in re.findall(r"`(replog [a-z][^`\n]*)`", page.read_text()):
         names = [name for name in known if f"{text} ".startswith(f"{name} ") or name.startswith(f"{text} ")]
         assert names, text
         flags = {flag for name in names for argument in commands.arguments(known[name]) for flag in argument.names}

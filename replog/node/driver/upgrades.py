@@ -15,6 +15,7 @@ the membership that was checked, and has no effect if another membership precede
 
 from __future__ import annotations
 
+import math
 import platform
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -36,7 +37,9 @@ from replog.apply.versions import (
     NEWEST_CLUSTER_VERSION,
     Versions,
     describe_range,
+    unsupported_machine,
 )
+from replog.errors import UnsupportedVersion
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
 from replog.paxos.ballot import NodeId, node_name
@@ -46,6 +49,8 @@ from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeS
 
 REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
+OUTDATED_WAIT_S: Final = 5.0
+"""How long a node whose code is too new for its state waits for a member that can send it a newer state."""
 _PYTHON: Final = platform.python_version()
 _NOT_APPLIED: Final = "the log entry is not applied yet"
 
@@ -66,12 +71,22 @@ def own_profile(applier: Applier) -> Profile:
         machine="" if applier.is_bare else local.machine[-TEXT_CHARACTERS_MAX:],
         machine_min=local.machine_min,
         machine_max=local.machine_max,
+        oldest_machine=applier.versions.oldest_machine,
     )
 
 
 def _is_empty(applier: Applier) -> bool:
     """Return whether the applier has applied no batch, so that the log may not have set a version yet."""
     return not applier.log_time_ms and applier.versions.cluster == BASE_CLUSTER_VERSION
+
+
+def _is_outdated(applier: Applier) -> bool:
+    """Return whether the applier has stopped because its state needs a machine version that the code has dropped."""
+    return applier.refutation is not None and applier.refutation.is_outdated
+
+
+def _too_new(applier: Applier) -> UnsupportedVersion:
+    return unsupported_machine(applier.local_versions, applier.versions, applier.applied_through + 1)
 
 
 class Upgrades:
@@ -99,6 +114,10 @@ class Upgrades:
         """When the last proposed entry counts as lost, so that it may be proposed again."""
         self._unaudited: dict[str, Any] | None = None
         """The audit fields of the change that this node proposed and has not seen in force."""
+        self._give_up_at_s = math.inf
+        """When a node with an outdated state stops waiting for a snapshot."""
+        if _is_outdated(applier) and len(replica.membership.members) == 1:
+            raise _too_new(applier)
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self.profiles[peer] = profile
@@ -107,18 +126,35 @@ class Upgrades:
         self.profiles.pop(peer, None)
 
     def on_turn(self, now_s: float) -> bool:
-        """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed."""
+        """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
+
+        Raises:
+            UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
+        """
         applier = self._position.applier
         if not self._is_busy and applier.versions is self._versions and applier.local_versions is self._local:
             return False
         self._follow(applier)
         progress = applier.versions.migration
         self._is_busy = not applier.is_bare and (_is_empty(applier) or progress is not None)
+        if _is_outdated(applier):
+            self._is_busy = True
+            self._await_snapshot(applier, now_s)
+            return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version(), applier.local_versions.machine_max), now_s)
         if progress is not None and not progress.error:
             return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
         return False
+
+    def _await_snapshot(self, applier: Applier, now_s: float) -> None:
+        """Raise ``UnsupportedVersion`` unless a member has, or may turn out to have, a state that this code can run."""
+        if any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values()):
+            self._give_up_at_s = math.inf
+            return
+        self._give_up_at_s = min(self._give_up_at_s, now_s + OUTDATED_WAIT_S)
+        if now_s >= self._give_up_at_s or all(self._profiles_of(self._replica.membership.members).values()):
+            raise _too_new(applier)
 
     def _follow(self, applier: Applier) -> None:
         """Log a change of version, make it durable soon, and update this node's profile."""

@@ -23,11 +23,12 @@ from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.resources import losses
 from replog.storage.log.writer import WriterStatistics
+from replog.wire.profile import RELEASE
 
 from .node_view import NodeView
 from .prometheus import Family, Kind, One
 from .sampler import Sampler
-from .status import RELEASE, answer_times, slots_behind
+from .status import answer_times, slots_behind
 
 WATCHED_EVENTS: Final = ("slot_damaged", "damage_repaired", "stepped_down", "disk_stalled", "turn_took_long")
 """Events whose counters are exported from 0, because Prometheus misses the first increase of a new series."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 import attrs
@@ -16,6 +15,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
+from replog.wire.profile import RELEASE
 from replog.wire.status import NodeStatus, NodeVersions, RestoredFrom, format_span
 
 from .node_view import NodeView
@@ -34,18 +34,6 @@ REMOVED_SHOWN_MAX = 16
 
 EVENTS_SHOWN = 20
 """The number of recent log events in a report. It is small because reports may be polled every second."""
-
-
-def _installed_version() -> str:
-    """Return the installed version of replog, or an empty string in an uninstalled source tree."""
-    try:
-        return version("replog")
-    except PackageNotFoundError:
-        return ""
-
-
-RELEASE = _installed_version()
-"""The replog version. It is read at import so that a turn never depends on files that an upgrade may replace."""
 
 
 def report(node: NodeView) -> NodeStatus:

@@ -200,6 +200,7 @@ class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
     restored: Restored | None = None
     versions: Versions = Versions()
     local_versions: LocalVersions = LocalVersions()
+    refutation: Refutation | None = None
     code: str = ""
     code_state: CodeState | None = None
     next_timer_ms: int | None = None

@@ -16,7 +16,6 @@ import msgspec
 from replog.apply.applier import Applier
 from replog.apply.change_feed import Changes, Page, Position
 from replog.apply.executor import Outcome
-from replog.apply.ledger import Refutation
 from replog.apply.metadata import Safe
 from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
@@ -348,6 +347,7 @@ class _Applier:
                 one.restored,
                 tape.contents.versions(one.versions),
                 one.local_versions,
+                one.refutation,
                 one.code,
                 one.code_state,
                 next_timer_ms=one.next_timer_ms,
@@ -365,7 +365,7 @@ class _Applier:
         self.next_timer_ms = begun.next_timer_ms
         self.versions, self.local_versions = begun.versions, begun.local_versions
         self.code, self.code_state, self.verified_through = begun.code, begun.code_state, begun.applied_through
-        self.refutation: Refutation | None = None
+        self.refutation = begun.refutation
         self.feed = _Feed(tape, made[0].feed if made else None)
         self.is_inside_slot = False
         self._unflushed = WatchedValue("unflushed keys")

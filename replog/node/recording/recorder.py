@@ -33,11 +33,11 @@ from replog.node.interface.events import (
     StateJobDone,
 )
 from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
-from replog.node.monitoring.status import RELEASE
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger
 from replog.storage.files.atomic import create_private_file, replaceable
+from replog.wire.profile import RELEASE
 
 from .describe import stands_line
 from .format import (

@@ -50,8 +50,14 @@ class Recovery:
 
     def on_refuted(self, applier: Applier, refutation: Refutation, now_s: float) -> None:
         """Give up leadership, start looking for the command whose results differ, and schedule a snapshot."""
-        self.times_refuted += 1
         self._replica.discard_state(applier.applied_through)
+        if refutation.is_outdated:
+            self._log.info(
+                "state_outdated", slot=refutation.first_slot, machine_version=applier.versions.oldest_machine
+            )
+            self._fetch_at_s = now_s + self._replica.options.heartbeat_interval_s  # a peer's next flush may be needed
+            return
+        self.times_refuted += 1
         self._replica.avoid_leading(is_avoided=True)
         self._log.warning(
             "state_refuted",

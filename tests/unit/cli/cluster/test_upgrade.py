@@ -1,0 +1,57 @@
+"""``replog upgrade`` and the blocking client against a real node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from replog import blocking
+from replog.ports import free_ports
+from replog.wire.profile import RELEASE
+from tests.unit.apply.accounts import AccountsV2
+from tests.unit.cli.conftest import Done, Replog
+from tests.unit.node.stage import stage
+
+
+async def test_an_upgrade_from_the_command_line(replog: Replog, tmp_path: Path) -> None:
+    async def run(*words: object) -> Done:
+        return await trio.to_thread.run_sync(replog, *words, "--endpoints", cluster[1].address)
+
+    async with stage(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
+        shown = (await run("upgrade", "status")).out
+        assert "in force: cluster version 9, state machine version 1" in shown
+        assert "run `replog upgrade finalize`" in " ".join(shown.split())
+        refused = await run("upgrade", "activate", 2)
+        assert (refused.code, "replog upgrade finalize" in " ".join(refused.err.split())) == (4, True)
+        assert (await run("upgrade", "finalize")).out == "cluster version 10 is now in force\n"
+        again = await run("upgrade", "finalize", "--json")
+        assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (0, False, 10)
+        assert [(await run("upgrade", "activate", version)).code for version in (0, "two", 3, 2, 1)] == [2, 2, 4, 0, 4]
+
+        fields = (await run("upgrade", "status", "--json")).fields
+        (member,) = fields["members"]
+        assert (fields["machine_version"], fields["next_steps"], member["release"]) == (2, [], RELEASE)
+        line = "state machine: tests.unit.apply.accounts:AccountsV2 with versions 1 to 2; version 2 in force"
+        assert line in " ".join((await run("status")).out.split())
+        assert (await run("status", "--json")).fields["members"][0]["versions"] == member["versions"]
+
+
+async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
+    def upgrade(address: str) -> list[int]:
+        with blocking.connect([address]) as client:
+            with pytest.raises(TypeError, match="version"):
+                client.activate_version("2")
+            before = client.upgrade_status().cluster_version
+            return [before, client.finalize_upgrade().cluster_version, client.activate_version(2).machine_version]
+
+    async with stage(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
+        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, 10, 2]
+
+
+@pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2)])
+def test_without_a_node_nothing_is_changed(replog: Replog, words: tuple[object, ...]) -> None:
+    (port,) = free_ports(1)
+    done = replog("upgrade", *words, "--endpoints", f"127.0.0.1:{port}", "--timeout", 0.2)
+    assert (done.code, "connection refused" in " ".join(done.err.split())) == (3, True)

@@ -51,6 +51,23 @@ async def ask(endpoints: list[str]) -> None:
             assert_type(decoded.commands, tuple[replog.LoggedCommand, ...])
 
 
+class Alarm(replog.StateMachine):
+    def apply(self, state: replog.TimerState, command: replog.Command) -> bytes:
+        state.schedule("alarm", command.time_ms + 1000, b"ring")
+        state.cancel(b"other")
+        return Counter().apply(state, command)
+
+
+async def watch(client: replog.Client, blocking: replog.blocking.Client, table: replog.Watchable[str, int]) -> None:
+    async with client.watch(b"flags/", after=None) as changes:
+        assert_type(changes, replog.Watch[bytes, bytes])
+        async for batch in changes:
+            assert_type(batch, replog.WatchBatch[bytes, bytes])
+            assert_type((batch.reset, batch.cursor), tuple[bool, str])
+    assert_type((await anext(client.watch(table))).changes[0], replog.Change[str, int])
+    assert_type(next(blocking.watch(Stock.counts)).changes[0].value, int | None)
+
+
 async def ask_one_node(address: str) -> None:
     assert_type(await replog.ask_status(address, timeout=1.0), replog.NodeStatus)
     assert_type(await replog.ask_query(address, b""), replog.Answer)

@@ -47,6 +47,7 @@ from replog.wire.upgrade_messages import UpgradeRequest
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, NearLink
 from tests.unit.node.stage import Member, stage
 from tests.unit.node.transport.test_transport import say_hello
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 from tests.unit.wire.samples import CLIENT_MESSAGES
 
 READ, WRITE, BACKUP, ADMIN, PEER = Role.READ, Role.WRITE, Role.BACKUP, Role.ADMIN, Role.PEER
@@ -62,6 +63,9 @@ def test_every_kind_of_message_has_its_role() -> None:
         Submit: WRITE,
         Query: READ,
         Follow: READ,
+        WatchStart: READ,
+        WatchNext: READ,
+        WatchCancel: READ,
         StatusRequest: READ,
         FetchState: BACKUP,
         NoteSafe: BACKUP,

@@ -1,20 +1,37 @@
-"""``python -m tests.verification.model``: check every instance of the model with TLC. Takes some minutes."""
+"""``python -m tests.verification.model``: check every instance of the models. Takes some minutes."""
 
 from __future__ import annotations
 
 import sys
 import time
 
+from . import verified_replies
 from .instances import FAULTS, HOLD
 from .tlc import check, missing
 
 
+def _check_verified_replies() -> bool:
+    """Print one line per instance, and return whether all of them end as they must."""
+    is_right = True
+    for instance in (*verified_replies.LARGE, *verified_replies.FAULTY):
+        began_s = time.monotonic()
+        verdict = verified_replies.search(instance)
+        is_expected = bool(verdict.counterexample) == (instance.without is not None)
+        is_right = is_right and is_expected
+        found = f"violated ({'; '.join(verdict.counterexample)})" if verdict.counterexample else "holds"
+        seconds = time.monotonic() - began_s
+        print(
+            f"{instance}: {found}, {verdict.states} states, {seconds:.0f} s{'   WRONG' * (not is_expected)}", flush=True
+        )
+    return is_right
+
+
 def main() -> int:
     """Print a line an instance; 1 if one does not end as it has to."""
+    is_wrong = not _check_verified_replies()
     if reason := missing():
-        print(f"skipped: {reason}")
-        return 0
-    is_wrong = False
+        print(f"TLC skipped: {reason}")
+        return int(is_wrong)
     for instance in (*HOLD, *FAULTS):
         began_s = time.monotonic()
         verdict = check(instance)

@@ -44,10 +44,10 @@ from replog.wire.client_messages import (
 from replog.wire.codec import Hello
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, NearLink
 from tests.unit.node.stage import Member, stage
 from tests.unit.node.transport.test_transport import say_hello
-from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 from tests.unit.wire.samples import CLIENT_MESSAGES
 
 READ, WRITE, BACKUP, ADMIN, PEER = Role.READ, Role.WRITE, Role.BACKUP, Role.ADMIN, Role.PEER

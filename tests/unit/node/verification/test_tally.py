@@ -1,0 +1,55 @@
+"""Which digest a leader may certify, given its peers' reports."""
+
+from __future__ import annotations
+
+from replog.node.verification.tally import Agreement, Point, agreed, best_trusted
+from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.messages import DigestChain
+
+BASE = Point(Slot(1), b"a")
+N1, N2, N3, N4 = map(NodeId, (1, 2, 3, 4))
+VOTERS = (N1, N2, N3)
+
+
+def chain(history: str, *, trusted: int = 99, base: bytes = b"a", first: int = 1) -> DigestChain:
+    """Return the report of a node whose result in each slot is a letter of ``history``."""
+    digests = {Slot(slot): history[:slot].encode() for slot in range(first, len(history) + 1)}
+    return DigestChain(base, Slot(trusted), Slot(0), digests)
+
+
+def test_the_newest_slot_that_a_quorum_shares_is_chosen() -> None:
+    chains = {N1: chain("aaaa"), N2: chain("aa"), N3: chain("aaab")}
+    assert agreed(BASE, chains, VOTERS, 2) == Agreement(Point(Slot(3), b"aaa"), [N1, N3])
+
+
+def test_a_later_digest_vouches_for_earlier_slots() -> None:
+    chains = {N1: chain("aaaa", trusted=2), N2: chain("aaaa", trusted=1, first=4)}
+    assert agreed(BASE, chains, VOTERS, 2) == Agreement(Point(Slot(2), b"aa"), [N1, N2])
+
+
+def test_a_quorum_outvotes_the_leader() -> None:
+    chains = {N1: chain("aa"), N2: chain("ab"), N3: chain("ab")}
+    assert agreed(BASE, chains, VOTERS, 2) == Agreement(Point(Slot(2), b"ab"), [N2, N3])
+
+
+def test_a_quorum_without_a_trusted_node_certifies_nothing() -> None:
+    chains = {N1: chain("aa"), N2: chain("ab", trusted=1), N3: chain("ab", trusted=1)}
+    assert agreed(BASE, chains, VOTERS, 2) is None
+    assert best_trusted(BASE, chains, ()) == Agreement(Point(Slot(2), b"aa"), [N1])
+
+
+def test_a_quorum_that_contradicts_the_last_certificate_certifies_nothing() -> None:
+    chains = {N1: chain("bb", base=b""), N2: chain("bb", base=b"")}
+    assert agreed(BASE, chains, VOTERS, 2) is best_trusted(BASE, chains, ()) is None
+
+
+def test_a_learner_lends_trust_but_no_vote() -> None:
+    chains = {N1: chain("aa", trusted=1), N4: chain("aa")}
+    assert agreed(BASE, chains, VOTERS, 2) is None
+    assert agreed(BASE, {**chains, N2: chain("aa", trusted=1)}, VOTERS, 2).point == Point(Slot(2), b"aa")
+
+
+def test_the_code_in_force_breaks_a_tie() -> None:
+    chains = {N1: chain("ab"), N2: chain("aa")}
+    assert best_trusted(BASE, chains, [N2]).nodes == [N2]
+    assert best_trusted(BASE, chains, []).nodes == [N1]

@@ -1,0 +1,19 @@
+"""The small instances of the model of verified replies; ``make model`` also checks the large ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from .verified_replies import FAULTY, SMALL, Instance, search
+
+
+def test_the_rules_hold() -> None:
+    verdict = search(SMALL)
+    assert verdict.counterexample == []
+    assert verdict.states > 10_000
+
+
+@pytest.mark.parametrize("instance", FAULTY, ids=lambda instance: instance.without.name.lower())
+def test_leaving_a_rule_out_gives_a_counterexample(instance: Instance) -> None:
+    """Otherwise the rule would be unnecessary, or the model too weak to show why it is needed."""
+    assert search(instance).counterexample

@@ -113,6 +113,7 @@ class ApplyQueue:
         make_applier: Creates a new applier after a snapshot is installed.
         clients: The connected clients, which may be waiting for the state.
         watchers: The clients' watches, which may be waiting for a snapshot.
+        is_founding: Returns whether the log of a new cluster has yet to set its versions.
     """
 
     def __init__(
@@ -123,7 +124,9 @@ class ApplyQueue:
         options: NodeOptions,
         clients: Clients,
         watchers: Watchers,
+        is_founding: Callable[[], bool],
     ) -> None:
+        self._is_founding = is_founding
         self._make_applier = make_applier
         self._replica = replica
         self._standing = replica.local_state
@@ -252,6 +255,8 @@ class ApplyQueue:
         if established_at is None:
             self._has_proposed_settings = False
         elif not self._has_proposed_settings and self.applier.applied_through >= established_at:
+            if self._is_founding():
+                return False  # only the first batch of the log can set its versions
             settings = self.applier.settings_to_tell()
             self._has_proposed_settings = not settings or replica.submit(settings) is None
             return bool(settings) and self._has_proposed_settings

@@ -187,7 +187,15 @@ class Driver:
             compact_log=self._compact_log,
             on_swapped=self._on_swapped,
         )
-        self.apply_queue = ApplyQueue(self.applier, make_applier, replica, options, self.clients, self.watchers)
+        self.apply_queue = ApplyQueue(
+            self.applier,
+            make_applier,
+            replica,
+            options,
+            self.clients,
+            self.watchers,
+            lambda: self.upgrades.is_founding(),
+        )
         self.identity_check = IdentityCheck(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )

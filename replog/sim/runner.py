@@ -15,10 +15,12 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 
 import msgspec
 
 from replog.apply.replay import repeat_interrupts
+from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
 
@@ -27,6 +29,7 @@ from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from .clients.adversary import Adversary
 from .clients.client import Client, ClientParameters
 from .clients.subscriber import Follower
+from .code import Behaviour, releases
 from .disk import SimDisk
 from .faults.injector import Faults
 from .host.host import Host
@@ -99,13 +102,20 @@ class Simulation:
         trace: Trace | None,
         state_machine: str | None = None,
         changes: bool | None = False,
+        deployed: Behaviour | None = None,
     ) -> None:
         self.scheduler = Scheduler(seed, trace, epoch_ms=EPOCH_MS)
         self.workload = workload
         self._state_machine = state_machine
         self._steps = steps
         are_long = isinstance(workload, UsersWorkload)
-        drawn = draw(self.scheduler, replicas, are_members_changed=changes, are_commands_long=are_long)
+        drawn = draw(
+            self.scheduler,
+            replicas,
+            are_members_changed=changes,
+            are_commands_long=are_long,
+            is_deploy_given=deployed is not None,
+        )
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
         self._is_far = drawn.faults.delay_s >= FAR_S
@@ -117,13 +127,18 @@ class Simulation:
             self.checker.log_time_ahead_max_ms = shared.paxos.clock_offset_max_s * 1000
         self.history = History()
         self.hosts = {node: self._host(node, options) for node, options in drawn.hosts.items()}
+        # Verified replies begin with cluster version 10, and a change of behaviour before that is not survivable.
+        self._codes = releases(workload, deployed, may_change_behaviour=shared.founding_version >= CLUSTER_VERSION_10)
         for host in self.hosts.values():
+            host.code = self._codes[0]
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
         self._create_clients(drawn.clients)
         self._healed = set(self.hosts)
         self._timers_due_ms = 0
         """The log time up to which all timers must fire after the faults end."""
-        self.faults = Faults(self.scheduler, self.network, self.hosts, self.membership)
+        self.faults = Faults(
+            self.scheduler, self.network, self.hosts, self.membership, self._codes if drawn.has_deploys else ()
+        )
 
     def _host(self, node: NodeId, options: HostOptions) -> Host:
         disk = SimDisk(
@@ -218,6 +233,7 @@ class Simulation:
         positions = {host.applied_through for host in up if not host.faults.is_state_full}
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
+        is_one = is_one and all(_is_verified(host) for host in up if not host.faults.is_state_full)
         is_one = is_one and self._has_fired_timers(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
@@ -236,7 +252,8 @@ class Simulation:
             if host.is_up:
                 for sentence in host.violations():
                     raise ViolationFound(Violation("state machine", f"n{host.node}: {sentence}"))
-        found = judge(self.history, self.checker, self.workload, self.session_options)
+        behaviours = dict.fromkeys(code.behaviour for code in self._codes)
+        found = judge(self.history, self.checker, self.workload, self.session_options, behaviours)
         if found:
             raise ViolationFound(found[0])
         if self.scheduler.seed % HASH_SEED_CHECK_EVERY == 0:
@@ -249,7 +266,9 @@ class Simulation:
             explain_difference,
         )  # also runs with ``python -m``, so importing the package must not import it
 
-        values = [self.checker.chosen[Slot(slot)] for slot in range(1, self.checker.chosen_through + 1)]
+        slots = map(Slot, range(1, self.checker.chosen_through + 1))
+        unchanged = takewhile(lambda slot: self.checker.deploys.behaviour_at(slot) == self._codes[0].behaviour, slots)
+        values = [self.checker.chosen[slot] for slot in unchanged]
         for hash_seed, digests in digests_under_hash_seeds(self._state_machine, self.session_options, values):
             for slot, digest in enumerate(digests, 1):
                 if digest != self.checker.digests.get(Slot(slot), (digest, None))[0]:
@@ -288,6 +307,10 @@ class Simulation:
         )
 
 
+def _is_verified(host: Host) -> bool:
+    return host.driver.position.verified_through == host.applied_through
+
+
 def run_seed(
     seed: int,
     *,
@@ -296,6 +319,7 @@ def run_seed(
     steps: int = 2_500,
     trace: Trace | None = None,
     changes: bool | None = None,
+    deploy: str | None = None,
 ) -> SeedResult:
     """Run the simulation for one seed.
 
@@ -306,6 +330,7 @@ def run_seed(
         steps: The number of events after which fault injection ends.
         trace: Called with each line of the trace.
         changes: Whether the membership changes during the run. With None, it changes in half of all seeds.
+        deploy: A new version of the state machine, as ``module:Class``, to deploy and roll back during the faults.
 
     Raises:
         ConfigError: An argument is out of range, or the state machine cannot be loaded.
@@ -319,6 +344,7 @@ def run_seed(
         trace=trace,
         state_machine=state_machine,
         changes=changes,
+        deployed=None if deploy is None else load_workload(deploy).machine,
     )
     try:
         with repeat_interrupts():
@@ -379,11 +405,12 @@ def run_seeds(
     on_seed: Callable[[SeedResult], None] | None = None,
     violations_max: int = 10,
     changes: bool | None = None,
+    deploy: str | None = None,
 ) -> SimulationReport:
     """Run one simulation for each seed, and stop early after ``violations_max`` violations.
 
     ``processes`` is the number of worker processes and defaults to one per core. ``on_seed`` is called with each
-    result. ``replicas``, ``state_machine``, ``steps`` and ``changes`` mean the same as in ``run_seed``.
+    result. ``replicas``, ``state_machine``, ``steps``, ``changes`` and ``deploy`` mean the same as in ``run_seed``.
 
     Raises:
         ConfigError: ``seeds`` is empty, an argument is out of range, or the state machine cannot be loaded.
@@ -394,10 +421,11 @@ def run_seeds(
     if not seeds:
         raise ConfigError("the seed range is empty. Use --seeds A:B with A less than B.")
     load_workload(state_machine)
+    load_workload(deploy)
     began_s = time.monotonic()
     report = SimulationReport(0, 0, {}, 0, 0, 0, 0, 0, 0, 0, [], 0.0)
     faults: Counter[str] = Counter()
-    run = partial(run_seed, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
+    run = partial(run_seed, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes, deploy=deploy)
     count = processes or os.cpu_count() or 1
     context = multiprocessing.get_context("spawn")
     is_shared = count > 1 and len(seeds) > 1

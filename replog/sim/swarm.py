@@ -40,6 +40,10 @@ MEMBERSHIP_CHANGE_RATE = 0.5
 """The share of seeds that change membership. The others keep the checks that need a fixed membership."""
 OLD_CLUSTER_RATE = 0.3
 """The share of seeds whose cluster starts at the oldest cluster version."""
+DEPLOY_RATE = 0.5
+"""The share of seeds that deploy other code."""
+GUARD_ALWAYS_RATE = 0.04
+"""The share of nodes that ask for a permanent guard."""
 
 
 class Drawn(NamedTuple):
@@ -49,10 +53,16 @@ class Drawn(NamedTuple):
     hosts: dict[NodeId, HostOptions]
     faults: NetworkFaultParameters
     clients: ClientParameters
+    has_deploys: bool
 
 
 def draw(
-    scheduler: Scheduler, replicas: int | None, *, are_members_changed: bool | None, are_commands_long: bool = False
+    scheduler: Scheduler,
+    replicas: int | None,
+    *,
+    are_members_changed: bool | None,
+    are_commands_long: bool = False,
+    is_deploy_given: bool = False,
 ) -> Drawn:
     """Choose all parameters of a simulation except its fault schedule.
 
@@ -60,6 +70,7 @@ def draw(
         replicas: The number of voters. With None, the seed decides.
         are_members_changed: Whether to add spare nodes for membership changes. With None, the seed decides.
         are_commands_long: Whether commands can be large. If not, queues may fit only a few short commands.
+        is_deploy_given: Whether the user has named code to deploy. If not, the seed decides whether there are deploys.
     """
     membership = _draw_membership(scheduler, replicas)
     if are_members_changed is None:
@@ -72,13 +83,14 @@ def draw(
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
     faults = _draw_network(scheduler, are_commands_long)
-    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE
+    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and not is_deploy_given
     founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION
     return Drawn(
         membership,
         {node: _draw_host(scheduler, node, paxos, sessions, later, founding_version) for node in nodes},
         faults,
         _draw_clients(scheduler, paxos, are_commands_long),
+        is_deploy_given or scheduler.stream("has deploys").random() < DEPLOY_RATE,
     )
 
 
@@ -131,7 +143,7 @@ def _draw_host(
 ) -> HostOptions:
     """Choose options for one node independently, so that no node can rely on another's settings or speed."""
     draw, journal = scheduler.stream(f"options {node}"), scheduler.stream(f"journal {node}")
-    memory = scheduler.stream(f"memory {node}")
+    memory, verification = scheduler.stream(f"memory {node}"), scheduler.stream(f"verification {node}")
     return HostOptions(
         paxos=paxos,
         sessions=sessions,
@@ -152,6 +164,9 @@ def _draw_host(
             turn_s_max=0.02,
             gather_s=scheduler.stream(f"gathering {node}").choice((0.0, 0.02, 0.05)),
             silent_rounds_max=scheduler.stream(f"silence {node}").choice((3, 10, 10)),
+            verify_always=verification.random() < GUARD_ALWAYS_RATE,
+            verify_wait_s=verification.choice((0.7, 2.0)),
+            verify_backoff_s_max=verification.choice((0.0, 2.0)),
         ),
         flush_s=draw.choice((0.001, 0.05)),
         install_s=draw.choice((0.0005, 0.02, 0.3)),

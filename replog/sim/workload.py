@@ -191,7 +191,7 @@ class FlakyMemoryMachine(StateMachine):
         self._findings = findings or Findings()
         self.misuse = ""
         """A description of the mistake if ``apply`` has returned something other than bytes, otherwise ""."""
-        self._machine = machine
+        self.machine = machine
         self._replog_versions = version_range(machine)
         self._random = random
         self._rate = rate
@@ -206,7 +206,7 @@ class FlakyMemoryMachine(StateMachine):
             raise MemoryError("transient out-of-memory error injected by the simulator")
         self._is_again = False
         try:
-            reply = self._machine.apply(state, command)
+            reply = self.machine.apply(state, command)
         except Exception as error:
             self._findings.failure = self._findings.failure or f"{type(error).__name__}: {error}"
             raise
@@ -215,18 +215,18 @@ class FlakyMemoryMachine(StateMachine):
         return reply
 
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
-        return self._machine.migrate_step(state, migration)
+        return self.machine.migrate_step(state, migration)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         try:
-            return self._machine.query(view, request)
+            return self.machine.query(view, request)
         except Exception as error:
             self._findings.queries_failed += 1
             self._findings.query_failure = self._findings.query_failure or f"{type(error).__name__}: {error}"
             raise
 
     def violations(self, view: StateView) -> Iterable[str]:
-        return self._machine.violations(view)
+        return self.machine.violations(view)
 
 
 class BytesWorkload:

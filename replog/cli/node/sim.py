@@ -35,6 +35,7 @@ def sim(
     replay_record: Annotated[Path | None, Parameter(metavar="FILE")] = None,
     replicas: WholeNumber | None = None,
     state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS")] = None,
+    deploy: Annotated[str | None, Parameter(metavar="MODULE:CLASS")] = None,
     steps: WholeNumber = STEPS_PER_SEED,
     membership: Literal["changing", "fixed"] | None = None,
     jobs: WholeNumber | None = None,
@@ -43,7 +44,7 @@ def sim(
     """Run the real consensus code under simulated faults, once per seed, and check its invariants.
 
     Each seed selects its own mix of network, process, disk and clock faults, including lost disks. Half of the seeds
-    also add, promote and remove members and witnesses.
+    also add, promote and remove members and witnesses, and half deploy and roll back code.
 
     Exits with code 0 if there is no violation. Otherwise it prints a replay command for each violation and exits with
     code 1.
@@ -57,6 +58,9 @@ def sim(
             replay differs from what the node did.
         replicas: The initial number of voters. By default, each seed picks 1, 3 or 5.
         state_machine: The state machine to run. Defaults to a register that keeps its whole history.
+        deploy: A new version of the state machine. Every seed deploys it and rolls it back during the faults, and
+        checks
+            that no reply is taken back.
         steps: The number of simulated events per seed before fault injection stops.
         membership: Whether the membership changes during a run. By default, each seed decides.
         jobs: The number of processes. Defaults to the number of cores.
@@ -68,14 +72,16 @@ def sim(
         )
     if jobs is not None and not 1 <= jobs <= JOBS_MAX:
         raise ConfigError(f"--jobs {jobs} is out of range; choose 1 to {JOBS_MAX}, or leave it out.")
+    if deploy is not None and state_machine is None:
+        raise ConfigError("--deploy needs --state-machine, which names the version that the cluster starts with.")
     if replay_record is not None:
         return _replay_record(replay_record, is_json=json)
     find_modules_here()
     changes = None if membership is None else membership == "changing"
     if replay is not None:
-        return _replay(replay, replicas, state_machine, steps, changes=changes, is_json=json)
+        return _replay(replay, replicas, state_machine, steps, changes=changes, deploy=deploy, is_json=json)
     assert seeds is not None
-    return _run(seeds, replicas, state_machine, steps, jobs, changes=changes, is_json=json)
+    return _run(seeds, replicas, state_machine, steps, jobs, changes=changes, deploy=deploy, is_json=json)
 
 
 def _run(
@@ -86,6 +92,7 @@ def _run(
     jobs: int | None,
     *,
     changes: bool | None,
+    deploy: str | None,
     is_json: bool,
 ) -> int:
     from replog.sim import run_seeds
@@ -99,20 +106,31 @@ def _run(
             processes=jobs,
             on_seed=on_seed,
             changes=changes,
+            deploy=deploy,
         )
-    again = replay_command(replicas, state_machine, steps, changes=changes)
+    again = replay_command(replicas, state_machine, steps, changes=changes, deploy=deploy)
     if is_json:
         print_json(_fields(report, again))
     else:
         _print_report(report, again)
+        if deploy is not None:
+            _print_deploy(report, deploy)
     return ExitCode.BUG if report.violations else ExitCode.OK
 
 
-def replay_command(replicas: int | None, state_machine: str | None, steps: int, *, changes: bool | None = None) -> str:
+def replay_command(
+    replicas: int | None,
+    state_machine: str | None,
+    steps: int,
+    *,
+    changes: bool | None = None,
+    deploy: str | None = None,
+) -> str:
     """Return the command that replays a seed with the same options. The caller appends the seed."""
     words = ["replog", "sim"]
     words += ["--replicas", str(replicas)] if replicas is not None else []
     words += ["--state-machine", state_machine] if state_machine is not None else []
+    words += ["--deploy", deploy] if deploy is not None else []
     words += ["--steps", str(steps)] if steps != STEPS_PER_SEED else []
     words += ["--membership", "changing" if changes else "fixed"] if changes is not None else []
     return shlex.join([*words, "--replay"])
@@ -151,6 +169,18 @@ def _print_report(report: SimulationReport, again: str) -> None:
         print_text(f"seed {seed}  ", (checker, "bold"), f": {sentence}")
         print_text(f"  replay: {again} {seed}")
     _print_untested(report)
+
+
+def _print_deploy(report: SimulationReport, deploy: str) -> None:
+    """Say whether the deployed state machine computed the same results as the one that it replaced."""
+    if refuted := report.faults.get("state_refuted", 0):
+        print_text(
+            (f"{deploy} changes behaviour", "bold yellow"),
+            f": a node lost a comparison {refuted:,} times. A real deploy would stop at the first node's readiness "
+            'probe; see "Change behaviour" in docs/operate/upgrade.md',
+        )
+    else:
+        print_text(f"{deploy} computed the same results in every comparison")
 
 
 def _print_untested(report: SimulationReport) -> None:
@@ -244,13 +274,22 @@ class _ProgressLines:
 
 
 def _replay(
-    seed: int, replicas: int | None, state_machine: str | None, steps: int, *, changes: bool | None, is_json: bool
+    seed: int,
+    replicas: int | None,
+    state_machine: str | None,
+    steps: int,
+    *,
+    changes: bool | None,
+    deploy: str | None,
+    is_json: bool,
 ) -> int:
     from replog.sim import replay
 
     trace: list[str] = []
     emit: Callable[[str], None] = trace.append if is_json else print_line
-    result = replay(seed, emit, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes)
+    result = replay(
+        seed, emit, replicas=replicas, state_machine=state_machine, steps=steps, changes=changes, deploy=deploy
+    )
     violation = result.violation
     if is_json:
         found = None if violation is None else {"checker": violation[0], "sentence": violation[1]}

@@ -145,7 +145,7 @@ class _Log:
         self.tape.call(f"compacts through {through}", None, lambda: self.inner.compact(through))
 
     def is_short(self) -> bool:
-        return self.tape.call("asks whether the log is short of room", bool, self.inner.is_short)
+        return self.tape.call("asks whether the log is short of room", bool, lambda: self.inner.is_short())
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
         line = f"installs the floor {through} with membership {membership.version}"

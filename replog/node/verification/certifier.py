@@ -76,6 +76,7 @@ class Certifier:
         """How long a silent member counts as running, and how long a tie may last."""
         self._members: dict[NodeId, _Member] = {}
         self._requests = 0
+        self._asked_through = BEFORE_LOG
         self._tick_at_s = now_s
         self._ask_all_at_s = math.inf
         self._unsent: deque[VerificationEntry] = deque()
@@ -128,7 +129,7 @@ class Certifier:
         return member is not None and member.report is not None and member.report.chain is not None
 
     def _ask(self, nodes: Iterable[NodeId], state: CodeState, *, is_urgent: bool) -> None:
-        self._requests += 1
+        self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
         request = DigestRequest(self.ballot, self._requests, self._replica.chosen_through, is_urgent, state.in_force)
         self._send([Outbound(node, request) for node in nodes])
 
@@ -165,8 +166,12 @@ class Certifier:
             self._proposed_rule = None
         is_waiting = applier.verified_through < applier.applied_through
         is_urgent = state.is_guarded or is_waiting or self.is_stopping
-        is_first = replica.is_leading and not self._requests
-        if is_first or now_s >= self._tick_at_s or (now_s >= self._ask_all_at_s and is_urgent):
+        is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
+        if (
+            (is_unasked and replica.is_leading)
+            or now_s >= self._tick_at_s
+            or (now_s >= self._ask_all_at_s and is_urgent)
+        ):
             self._tick_at_s = now_s + replica.options.heartbeat_interval_s
             if replica.is_leading:
                 self._ask(replica.peers, state, is_urgent=is_urgent)

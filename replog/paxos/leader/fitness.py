@@ -26,6 +26,8 @@ class Fitness:
         """The disk is nearly full: new commands are refused."""
         self.is_outvoted = False
         """Whether this node's code has computed other results than the cluster, and probably will again."""
+        self.has_fit_peer = True
+        """Whether another voter could lead. If none can, an outvoted node is fit. Set by Leadership."""
         self.is_disk_stalled = False
         """Whether the oldest pending log write is older than ``disk_stall_s``."""
         self._stalled_rounds = 0
@@ -83,7 +85,7 @@ class Fitness:
     @property
     def is_able(self) -> bool:
         """Whether this node could serve clients as the leader."""
-        if self.is_outvoted or self._local_state.snapshot_needed_through:
+        if (self.is_outvoted and self.has_fit_peer) or self._local_state.snapshot_needed_through:
             return False
         return not (self.is_full or self.is_disk_stalled or self.is_applying_stalled)
 

@@ -102,6 +102,7 @@ class Leadership:
     def _end_round(self, now_s: float) -> None:
         self._election.count_silence()
         self._fitness.end_round()
+        self._fitness.has_fit_peer = not self._fitness.is_outvoted or self._election.best_successor() is not None
         self._divergence.judge()
         self._log_time.judge()
         self._election.astray = self._log_time.astray

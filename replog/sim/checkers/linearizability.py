@@ -7,7 +7,7 @@ a later log position. Both checks use log positions, so they take O(n log n) tim
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import attrs
 
@@ -31,10 +31,12 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
+from replog.sim.code import Behaviour
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 
+from .deploys import DeployChecker
 from .protocol import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
 from .timers import TimerModel
@@ -201,7 +203,7 @@ class _Counting(StateMachine):
     """A state machine wrapper that records each command, its log position and its result."""
 
     def __init__(self, machine: StateMachine) -> None:
-        self._machine = machine
+        self.machine = machine
         self._replog_versions = version_range(machine)
         self.ran: dict[Place, Ran] = {}
         self.seen: dict[bytes, Place] = {}
@@ -215,7 +217,7 @@ class _Counting(StateMachine):
         if command.session and self.seen.setdefault(command.payload, place) != place:
             self.doubled.append(command.payload)
         self.ran[place] = Ran(command, b"", True)
-        reply = self._machine.apply(state, command)
+        reply = self.machine.apply(state, command)
         if len(reply) <= REPLY_BYTES_MAX:
             self.ran[place] = Ran(command, reply, False)
             self.timers.on_succeeded(state.timer_writes)
@@ -224,20 +226,30 @@ class _Counting(StateMachine):
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
         assert isinstance(state, StagedState)
         self.timers.end_firing(migration.slot)
-        cursor = self._machine.migrate_step(state, migration)
+        cursor = self.machine.migrate_step(state, migration)
         self.timers.on_succeeded(state.timer_writes)
         return cursor
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        return self._machine.query(view, request)
+        return self.machine.query(view, request)
 
     def violations(self, view: StateView) -> Iterable[str]:
-        return self._machine.violations(view)
+        return self.machine.violations(view)
 
 
-def judge(history: History, protocol: ProtocolChecker, workload: Workload, options: SessionOptions) -> list[Violation]:
-    """Replay the whole log and return all violations found by comparing the clients' results with it."""
+def judge(
+    history: History,
+    protocol: ProtocolChecker,
+    workload: Workload,
+    options: SessionOptions,
+    behaviours: Iterable[Behaviour] = (),
+) -> list[Violation]:
+    """Replay the whole log and return all violations found by comparing the clients' results with it.
+
+    Each slot runs with the code that computed its verified digest. A read may come from any of ``behaviours``.
+    """
     history.take_late()
+    deploys, machines = protocol.deploys, {behaviour: behaviour() for behaviour in behaviours}
     found: list[Violation] = []
     machine, store = _Counting(workload.machine()), MemoryStateStore()
     applier = Applier(machine, store, options)
@@ -246,13 +258,16 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
     taken = protocol.taken.copy()
     reads: dict[Slot, list[Answered]] = {}
     for read in history.answered:
-        reads.setdefault(read.applied_through, []).append(read)
+        if not deploys.may_be_taken_back(read.applied_through):
+            reads.setdefault(read.applied_through, []).append(read)
     for number in range(1, protocol.chosen_through + 1):
         slot = Slot(number)
         value = protocol.chosen.get(slot)
         if value is None:
             found.append(Violation("no gaps", f"slot {slot} was never released, slot {protocol.chosen_through} was"))
             break
+        if (behaviour := deploys.behaviour_at(slot)) in machines:
+            machine.machine = machines[behaviour]
         batch, outcomes = decode_value(value), _replay_slot(applier, machine.timers, slot, value)
         if isinstance(batch, Batch):
             taken.subtract(batch.submissions)
@@ -270,7 +285,7 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
         found += [
             Violation("read agrees with the log", f"{read.request!r} at slot {slot} was answered {read.answer!r}")
             for read in reads.get(slot, ())
-            if _expected_read(applier, read.request) != _comparable(read.answer, read.is_failed)
+            if _comparable(read.answer, read.is_failed) not in _expected_reads(applier, machine, machines, read.request)
         ]
     found += [
         Violation("refused is not done", f"{submission!r} is in the log {-count} more times than it was admitted")
@@ -283,7 +298,7 @@ def judge(history: History, protocol: ProtocolChecker, workload: Workload, optio
     ]
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
     found += machine.timers.violations
-    found += _wrong_results(history, machine.seen, replies)
+    found += _wrong_results(history, machine.seen, replies, deploys)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
     assert applier.begin_flush()
     applier.flush()
@@ -304,6 +319,18 @@ def _replay_slot(applier: Applier, timers: TimerModel, slot: Slot, value: bytes)
     return outcomes
 
 
+def _expected_reads(
+    applier: Applier, counting: _Counting, machines: Mapping[Behaviour, StateMachine], request: bytes
+) -> Iterator[tuple[bytes, bool]]:
+    """Yield the result of a read under each deployed code. Certificates do not cover the code of queries."""
+    current = counting.machine
+    for machine in (current, *machines.values()):
+        counting.machine = machine
+        result = _expected_read(applier, request)
+        counting.machine = current
+        yield result
+
+
 def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:
     """Compute the result that a read should have had at the current slot of the log replay, without any error text."""
     try:
@@ -313,7 +340,7 @@ def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:
 
 
 def _wrong_results(
-    history: History, ran: dict[bytes, Place], replies: dict[Place, tuple[bytes, bool]]
+    history: History, ran: dict[bytes, Place], replies: dict[Place, tuple[bytes, bool]], deploys: DeployChecker
 ) -> Iterator[Violation]:
     """Yield a violation for each client result that contradicts the log. ``ran`` maps commands to their positions."""
     for payload in sorted(history.not_done & ran.keys()):
@@ -322,10 +349,9 @@ def _wrong_results(
         yield Violation("strangers", f"{payload!r} ran in another client's session")
     places: dict[tuple[int, int], Place] = {}
     for reported in history.acknowledged:
-        if (
-            replies.get(reported.place) != _comparable(reported.reply, reported.is_failed)
-            or ran.get(reported.payload) != reported.place
-        ):
+        is_changed = replies.get(reported.place) != _comparable(reported.reply, reported.is_failed)
+        is_taken_back = is_changed and not deploys.may_be_taken_back(reported.place[0])
+        if is_taken_back or ran.get(reported.payload) != reported.place:
             yield Violation(
                 "nothing acknowledged is lost",
                 f"{reported.payload!r} was answered {reported.reply!r} at {reported.place}; "

@@ -21,6 +21,7 @@ from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, decode_membership, stamp_of
 from replog.sim.disk import SimLogStore
 
+from .deploys import DeployChecker
 from .membership import MembershipChecker
 from .violations import Violation as Violation
 from .violations import ViolationFound as ViolationFound
@@ -75,6 +76,7 @@ class ProtocolChecker:
         self._held: dict[Slot, dict[Ballot, set[NodeId]]] = {}
         self._chosen: dict[Slot, bytes] = {}
         self._digests: dict[Slot, tuple[bytes, NodeId]] = {}
+        self.deploys = DeployChecker(self._digests)
         self._released: dict[NodeId, Slot] = {}
         self._origin: dict[tuple[Slot, int], Ballot] = {}
         """For each (slot, value checksum), the ballot at which that value first became durable on any node."""
@@ -105,7 +107,7 @@ class ProtocolChecker:
 
     @property
     def digests(self) -> dict[Slot, tuple[bytes, NodeId]]:
-        """The state digest after each slot, and the first node that computed it."""
+        """The verified state digest after each slot, and the first node that treated it as verified."""
         return self._digests
 
     # --- sent messages ---
@@ -355,7 +357,7 @@ class ProtocolChecker:
         return self._released.get(node, Slot(0))
 
     def on_applied(self, node: NodeId, slot: Slot, digest: bytes) -> None:
-        """Check that all nodes have the same state digest after applying ``slot``."""
+        """Check that all nodes which treat their results of ``slot`` as verified have the same digest (U3)."""
         known = self._digests.setdefault(slot, (digest, node))
         if known[0] != digest:
             raise violation(

@@ -8,14 +8,17 @@ broken in a random way.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
+from replog.sim.code import Code
 from replog.sim.host.host import Host
 from replog.sim.host.options import DiskFaultParameters
 from replog.sim.network import Network
 from replog.sim.scheduler import Scheduler
 
+from .deploys import Deploys
 from .disk import DiskFaults
 from .lost_volumes import VolumeFaults
 from .membership import MemberFaults
@@ -25,10 +28,19 @@ from .targets import FaultTargets
 
 
 class Faults:
-    """Injects process, disk, clock and network faults at random times until ``end`` is called."""
+    """Injects process, disk, clock and network faults at random times until ``end`` is called.
+
+    Args:
+        codes: The code that the nodes start with, followed by code to deploy. Empty if there are no deploys.
+    """
 
     def __init__(
-        self, scheduler: Scheduler, network: Network, hosts: dict[NodeId, Host], membership: Membership
+        self,
+        scheduler: Scheduler,
+        network: Network,
+        hosts: dict[NodeId, Host],
+        membership: Membership,
+        codes: Sequence[Code] = (),
     ) -> None:
         self._targets = targets = FaultTargets(scheduler, network, hosts, membership)
         self._scheduler = scheduler
@@ -47,6 +59,9 @@ class Faults:
         if targets.has_changes:
             changes = MemberFaults(targets, self._disks)
             changes.start()
+        self._deploys = Deploys(targets, codes) if codes else None
+        if self._deploys is not None:
+            self._deploys.start()
         self._mix = mix or ["crash"]
         self._mean_gap_s = random.choice((0.05, 0.1, 0.2, 0.5))
 
@@ -81,6 +96,9 @@ class Faults:
         """Stop injecting faults, heal a random majority and leave the other nodes broken. Return the healed nodes."""
         self._targets.is_over = True
         self._volumes.reattach()
+        for host in self._hosts.values():
+            if host.is_shutting_down:
+                host.stop()
         healed = self._choose_healed()
         self._scheduler.trace_line(f"-- the faults end for {', '.join(node_name(node) for node in sorted(healed))}")
         self._network.heal_all()
@@ -98,6 +116,8 @@ class Faults:
             host.disk.replace()
             host.resume()
             self._targets.restart(host)
+        if self._deploys is not None:
+            self._deploys.watch(healed)
         return healed
 
     def _choose_full(self, healed: set[NodeId]) -> NodeId | None:

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.reconcile import reconcile
-from replog.node.interface.events import Event, LogFull, PeerClosed, PeerOpened
+from replog.node.interface.events import Event, HandOver, LogFull, PeerClosed, PeerOpened, PrepareToStop, StopApplying
 from replog.node.interface.ports import Ports
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.recording.recorder import Recorder
@@ -25,6 +25,7 @@ from replog.paxos.messages import Message
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
+from replog.sim.code import Code
 from replog.sim.disk import SimDisk
 from replog.sim.network import Network
 from replog.sim.scheduler import Scheduler
@@ -57,7 +58,7 @@ class Recovery:
         is_pending = disk.file.records_pending > 0
         try:
             log = disk.open(is_journaled=self._is_journaled, clock=lambda: host.scheduler.now_s)
-            host.machine = host.workload.machine()
+            host.running_code, host.machine = host.code, host.code.behaviour()
             applier = host.new_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)
         except StorageError:
@@ -96,6 +97,7 @@ class Recovery:
 
 MEASURE_EVERY_FLUSHES = 4
 """The number of flush intervals between two checks of a node's memory use."""
+SHUTDOWN_STEP_S_MAX, SHUTDOWN_POLL_S = 0.3, 0.01
 REFORMATTED_INCARNATION = b"reformatted"
 """The incarnation of nodes that were reformatted together. They have never met, so they accept each other."""
 
@@ -125,6 +127,9 @@ class Host:
         self.network = network
         self.checker = checker
         self.workload = workload
+        self.code = Code("", workload.machine)
+        """The code that the process runs from its next start on."""
+        self.is_shutting_down = False
         self.options = options
         self.disk = disk
         self.store = MemoryStateStore()
@@ -157,6 +162,7 @@ class Host:
         self._busy_until_s = 0.0
         self._recovery = Recovery(self)
         self.machine: StateMachine  # one instance per start, as in production: it survives snapshot installs
+        self.running_code: Code
         self.log: JournaledLogStore
         self.links: SimClients
         self.peer_links: SimPeers
@@ -260,7 +266,7 @@ class Host:
 
     def new_applier(self) -> WatchedApplier:
         """Create an instrumented applier for the current state machine and state store."""
-        return WatchedApplier(self, self.machine, self.findings, self.stack, self.cuts)
+        return WatchedApplier(self, self.running_code, self.machine, self.findings, self.stack, self.cuts)
 
     def crash(self, reason: str) -> bool:
         """Kill the process, losing non-durable data and closing its connections. Return whether it was running."""
@@ -270,11 +276,38 @@ class Host:
         """Shut down cleanly, losing power after ``steps`` disk operations. Return whether the process was running."""
         return self._end("stops", lambda: self._log_port.close(steps))
 
+    def shut_down(self, then: Callable[[], None]) -> None:
+        """Stop in the steps of ``node.server``: certify, transfer leadership, flush and exit. Then call ``then``."""
+        if self.is_up and not self.is_shutting_down:
+            self.is_shutting_down = True
+            self._continue_shutdown(self._shutdown_steps(then))
+
+    def _shutdown_steps(self, then: Callable[[], None]) -> Iterator[None]:
+        driver = self.driver
+        steps: tuple[tuple[Event, Callable[[], bool]], ...] = (
+            (PrepareToStop(), lambda: driver.verifier.is_ready_to_stop),
+            (HandOver(), lambda: not driver.replica.is_leading),
+            (StopApplying(), lambda: not driver.is_due and driver.jobs.is_done_flushing),
+        )
+        for event, is_done in steps:
+            end_s = self.scheduler.now_s + SHUTDOWN_STEP_S_MAX
+            self.put(event)
+            yield
+            while not is_done() and self.scheduler.now_s < end_s:
+                yield
+        self.stop()
+        then()
+
+    def _continue_shutdown(self, steps: Iterator[None]) -> None:
+        for _ in steps:
+            self.later(SHUTDOWN_POLL_S, self._continue_shutdown, steps)
+            return
+
     def _end(self, words: str, finish: Callable[[], None]) -> bool:
         if not self.is_up:
             return False
         self.scheduler.trace_line(f"-- {node_name(self.node)} {words}")
-        self.is_up = False
+        self.is_up = self.is_shutting_down = False
         finish()
         self.links.on_killed()
         for peer in self.peers.values():

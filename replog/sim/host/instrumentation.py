@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -18,6 +19,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.checkers.violations import violation
+from replog.sim.code import Code
 from replog.sim.workload import Findings, FlakyMemoryMachine
 from replog.state_machine import StateMachine
 
@@ -35,6 +37,11 @@ _COUNTED = {
     NoticeKind.STATE_TRANSFER_BEGAN: "state_transfer",
     NoticeKind.MEMBERSHIP_CHANGED: "members_changed",
 }
+
+
+_VERIFICATION_EVENTS = frozenset(
+    {"code_in_force", "guard_on", "guard_off", "state_refuted", "results_differ", "slots_unverified"}
+)
 
 
 def _from_deeper(levels: int, call: Callable[..., Any], *arguments: Any) -> Any:
@@ -79,19 +86,42 @@ class WatchedApplier(Applier):
     """An ``Applier`` that runs at a random stack depth, with injected ``MemoryError``s and interrupted slots."""
 
     def __init__(
-        self, host: HostContext, machine: StateMachine, findings: Findings, stack: Random, cuts: Random
+        self, host: HostContext, code: Code, machine: StateMachine, findings: Findings, stack: Random, cuts: Random
     ) -> None:
         self._flaky_machine = FlakyMemoryMachine(machine, stack, host.options.memory_error_rate, findings)
         self._stack_random, self._cut_random = stack, cuts
-        self._host = host
+        self._host, self._code, self._machine_of_code = host, code, machine
         options = host.options
         super().__init__(
             self._flaky_machine,
             host.store,
             (options.sessions_later if host.run_number > 1 else None) or options.sessions,
             founding_version=options.founding_version,
+            code=code.fingerprint,
         )
         self._pace.step_max = 1  # simulated slots contain few commands
+        self._unverified: deque[tuple[Slot, bytes]] = deque()
+
+    def begin(self, slot: Slot, value: bytes) -> None:
+        super().begin(slot, value)
+        self._before = self.digest, self.code_state
+        behaviour = self._code.by_slot.get(slot)
+        self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
+
+    def _report_slot(self) -> None:
+        """Report the digest of the finished slot to the checkers, and every digest that is now verified."""
+        node, checker, slot = self._host.node, self._host.checker, self.applied_through
+        (digest_before, state_before), state = self._before, self.code_state
+        if self._code.fingerprint:
+            behaviour = self._code.by_slot.get(slot, self._code.behaviour)
+            checker.deploys.on_computed(node, slot, digest_before, self.digest, behaviour)
+        if state_before is not None and state is not None and state.certified_slot > state_before.certified_slot:
+            checker.deploys.on_certificate(slot, state_before, state)
+        self._unverified.append((slot, self.digest))
+        while self._unverified and self._unverified[0][0] <= self.verified_through:
+            verified, digest = self._unverified.popleft()
+            if not checker.deploys.is_overruled(verified, slot):
+                checker.on_applied(node, verified, digest)
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
         host = self._host
@@ -109,7 +139,7 @@ class WatchedApplier(Applier):
         host.count["timer_fired"] += self.timers_fired - fired_before
         host.spent_s += host.options.apply_s
         if outcomes is not None and not self.is_bare:
-            host.checker.on_applied(host.node, self.applied_through, self.digest)
+            self._report_slot()
         return outcomes
 
     def _cut(self, is_over: Callable[[], bool]) -> Callable[[], bool]:
@@ -143,6 +173,9 @@ class TraceLog:
 
     def info(self, event: str, **facts: Any) -> None:
         kind, host = _NOTICES.get(event), self._host
+        if event in _VERIFICATION_EVENTS:
+            host.trace_line(lambda: " ".join([node_name(host.node), event, *(f"{k}={v}" for k, v in facts.items())]))
+            host.count[event] += 1
         if kind is None:
             return
         host.trace_line(lambda: describe_notice(host.node, Notice(kind, facts)))
@@ -184,6 +217,9 @@ class TurnWatch:
         if driver.applier.is_bare and standing.is_voting and not standing.is_witness:
             message_text = f"{node_name(host.node)} is a voter and not a witness, but has no application state"
             raise violation("a voter keeps the state", message_text)
+        if host.store.durable_through > driver.applier.verified_through:
+            message_text = f"{node_name(host.node)} has flushed slot {host.store.durable_through}"
+            raise violation("flushed is verified", f"{message_text}, which is not verified (V5)")
         self._check_flushes(driver, now_s)
         if driver.deadline_s <= now_s and not driver.is_due:
             self._on_spin(driver)
@@ -197,7 +233,7 @@ class TurnWatch:
         """
         host, jobs, interval_s = self._host, driver.jobs, driver.options.flush_interval_s
         passed_s, self._turn_at_s = now_s - self._turn_at_s, now_s
-        is_done = driver.applier.is_flushed or jobs.flushes != self._flushes
+        is_done = driver.applier.is_flushed or jobs.flushes != self._flushes or jobs.is_flush_withheld
         if is_done or jobs.is_installing or jobs.is_full or host.faults.is_state_hanging:
             self._flushes, self._unflushed_s = jobs.flushes, 0.0
             return

@@ -68,6 +68,7 @@ class StageClient:
         self.sent: dict[int, bytes] = {}
         """The commands sent in this session, by sequence number."""
         self.done: set[bytes] = set()
+        self.replies: dict[bytes, bytes] = {}
         self.answer = b""
         self.followed_through = 0
 
@@ -225,6 +226,7 @@ class StageClient:
         payload = self.sent[message.first_sequence + position]
         again = " again" if payload in self.done else ""
         self.done.add(payload)
+        self.replies[payload] = message.replies[position]
         verdict = "failed" if position in message.failed else "done"
         place = f"{message.slot}.{message.first_offset + position}"
         return f"{payload.decode()} {verdict}{again} at {place}: {message.replies[position].decode()}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from replog.sim.code import Code
 from replog.sim.workload import RegisterWorkload
 from replog.state_machine import Command, State, StateMachine, StateView
 
@@ -28,6 +29,30 @@ class Notebook(StateMachine):
 
     def query(self, view: StateView, request: bytes) -> bytes:
         return b" ".join(value for _, value in view.scan(request)) or b"nothing"
+
+
+class StrictNotebook(Notebook):
+    """A change of behaviour: it refuses the commands that start with x."""
+
+    def apply(self, state: State, command: Command) -> bytes:
+        return b"refused" if command.payload.startswith(b"x") else super().apply(state, command)
+
+
+def _notebook() -> StateMachine:
+    return Notebook(NotebookWorkload())
+
+
+def _strict_notebook() -> StateMachine:
+    return StrictNotebook(NotebookWorkload())
+
+
+CODES = {
+    "old": Code("old", _notebook),
+    "harmless": Code("harmless", _notebook),
+    "strict": Code("strict", _strict_notebook),
+    "faulty": Code("old", _strict_notebook),
+}
+"""The code that scenarios deploy. ``faulty`` computes other results than ``old`` under the same fingerprint."""
 
 
 class NotebookWorkload(RegisterWorkload):

@@ -15,8 +15,10 @@ import attrs
 import msgspec
 from crc32c import crc32c
 
+from replog.apply.ledger import CodeState
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, Submission, decode_submission
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions
 from replog.paxos import messages as message_types
@@ -37,7 +39,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 
 from .client import StageClient
-from .notebook import NotebookWorkload
+from .notebook import CODES, NotebookWorkload
 
 Pair = tuple[NodeId, NodeId]
 UNTIL_MAX_S = 20.0
@@ -121,7 +123,8 @@ class Stage:
     def do_cluster(self, words: list[str]) -> None:
         """``cluster 3 [option=value ...]``: start a cluster without a leader. ``epoch_s`` sets the initial wall clocks.
 
-        ``nodes=6`` also creates n4 to n6 as non-members. ``witness=3`` makes n3 a witness.
+        ``nodes=6`` also creates n4 to n6 as non-members. ``witness=3`` makes n3 a witness. ``verified=1`` founds the
+        cluster at the newest version with the code ``old``, so that replies are verified.
         """
         settings = {name: _number(name, value) for name, _, value in (word.partition("=") for word in words[1:])}
         self.scheduler = Scheduler(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
@@ -132,7 +135,8 @@ class Stage:
         self.membership = Membership(1, voters, described=witnesses)
         self.checker = StageChecker(self.membership)
         nodes = tuple(NodeId(n) for n in range(1, int(settings.pop("nodes", words[0])) + 1))
-        options = _options(settings)
+        is_verified = settings.pop("verified", 0)
+        options = _options(settings | ({"founding_version": NEWEST_CLUSTER_VERSION} if is_verified else {}))
         self.workloads = {node: NotebookWorkload() for node in nodes}
         self.hosts = {
             node: Host(
@@ -148,6 +152,7 @@ class Stage:
         for host in self.hosts.values():
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
             host.faults = DiskFaultParameters(write_s=WRITE_S)
+            host.code = CODES["old"] if is_verified else host.code
             host.start()
         self._run(0.004)
         self._said.clear()
@@ -304,6 +309,24 @@ class Stage:
         """``stop n1 [cut]``: stop n1 cleanly. With ``cut``, the shutdown ends before its first durable write."""
         for node in self._nodes(words[0]):
             self.hosts[node].stop(0 if "cut" in words else math.inf)
+
+    def do_shutdown(self, words: list[str]) -> None:
+        """``shutdown n1,n2``: shut the nodes down gracefully, all at once, and wait until they have exited."""
+        hosts = [self.hosts[node] for node in self._nodes(words[0])]
+        self._is_brief = True
+        for host in hosts:
+            host.shut_down(lambda: None)
+        while any(host.is_up for host in hosts):
+            self._run(0.001)
+
+    def do_deploy(self, words: list[str]) -> None:
+        """``deploy n1 strict``: start the stopped node n1 with that code. ``always`` also sets ``verify_always``."""
+        for node in self._nodes(words[0]):
+            host = self.hosts[node]
+            host.code = CODES[words[1]]
+            node_options = attrs.evolve(host.options.node, verify_always="always" in words)
+            host.options = attrs.evolve(host.options, node=node_options)
+        self.do_start(words[:1])
 
     def do_journal(self, words: list[str]) -> None:
         """``journal n1 off|on``: set whether n1 uses a write-ahead journal after its next start."""
@@ -602,6 +625,45 @@ class Stage:
     def is_sent(self, words: list[str]) -> bool:
         """``sent Nack``: a Nack was sent during the last command other than ``expect``."""
         return words[0] in self.network.kinds
+
+    def is_reply(self, words: list[str]) -> bool:
+        """``reply a line 1``: client c has received that reply to command a."""
+        client, words = self._by(words)
+        return client.replies.get(words[0].encode()) == " ".join(words[1:]).encode()
+
+    def _code_states(self, names: str) -> list[CodeState]:
+        return [self.hosts[node].driver.applier.code_state or CodeState() for node in self._nodes(names)]
+
+    def is_guarded(self, words: list[str]) -> bool:
+        """``guarded n1,n2``: these nodes have applied an entry that turned the guard on, and no later one."""
+        return all(state.is_guarded for state in self._code_states(words[0]))
+
+    def is_in_force(self, words: list[str]) -> bool:
+        """``in_force n1,n2 old``: these nodes know that the code ``old`` is in force."""
+        return all(state.in_force == words[1] for state in self._code_states(words[0]))
+
+    def is_certified(self, words: list[str]) -> bool:
+        """``certified n1``: a certificate covers all results of n1."""
+        applier = self._host(words[0]).driver.applier
+        return max(applier.digest_chain(()).digests) == self._code_states(words[0])[0].certified_slot
+
+    def is_verified(self, words: list[str]) -> bool:
+        """``verified n1,n2``: these nodes may reveal all that they have applied."""
+        hosts = [self.hosts[node] for node in self._nodes(words[0])]
+        return all(host.driver.position.verified_through == host.applied_through for host in hosts)
+
+    def is_refuted(self, words: list[str]) -> bool:
+        """``refuted n1,n2``: these nodes have a state that contradicts a certificate."""
+        return all(self.hosts[node].driver.applier.is_refuted for node in self._nodes(words[0]))
+
+    def is_unready(self, words: list[str]) -> bool:
+        """``unready n1``: exactly these running nodes fail their readiness probe because of their results."""
+        up = [host for host in self.hosts.values() if host.is_up]
+        return {host.node for host in up if host.driver.verifier.recovery.finding} == set(self._nodes(words[0]))
+
+    def is_logged(self, words: list[str]) -> bool:
+        """``logged slots_unverified``: some node has logged that event of verified replies."""
+        return any(host.count[words[0]] for host in self.hosts.values())
 
     def is_up(self, words: list[str]) -> bool:
         return self._host(words[0]).is_up

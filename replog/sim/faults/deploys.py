@@ -1,0 +1,95 @@
+"""Deploys and rollbacks of the application's code, during all other faults.
+
+The simulated operator ignores readiness probes, and stops nodes cleanly or kills them. If in the end no running node
+can reproduce the certified history, the operator does what the manual says and rolls one node back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from replog.apply.metadata import read_meta
+from replog.paxos.ballot import NodeId, node_name
+from replog.sim.code import Code
+from replog.sim.host.host import Host
+
+from .targets import FaultTargets
+
+SLOTS_BEFORE_DEPLOYS = 6
+"""Deploys wait for this many slots, because restarts in an empty cluster would only delay its first election."""
+ROLLBACK_AFTER_S = 1.5
+"""How long the operator watches a cluster without a usable state before rolling a node back."""
+
+
+class Deploys:
+    """Restarts nodes with other code at random times, until the faults end.
+
+    Args:
+        codes: The code that the nodes start with, followed by its alternatives.
+    """
+
+    def __init__(self, targets: FaultTargets, codes: Sequence[Code]) -> None:
+        self._targets, self._codes = targets, codes
+        self._scheduler, self._hosts = targets.scheduler, targets.hosts
+        self._checker = next(iter(self._hosts.values())).checker
+        self._random = random = targets.scheduler.stream("deploys")
+        self._mean_gap_s = random.choice((0.15, 0.5, 1.0))
+        self._clean_rate = random.choice((0.0, 0.7, 1.0))
+        self._was_stuck = False
+        self._rollbacks = 0
+
+    def start(self) -> None:
+        self._targets.after(self._random.expovariate(1 / self._mean_gap_s), self._deploy)
+
+    def _deploy(self) -> None:
+        """Deploy one code to one node, to all at once, or node by node. A rolling deploy may stop halfway."""
+        random = self._random
+        if self._checker.chosen_through < SLOTS_BEFORE_DEPLOYS:
+            self.start()
+            return
+        code, hosts = random.choice(self._codes), random.sample(list(self._hosts.values()), len(self._hosts))
+        kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all"))
+        self._targets.count[kind] += 1
+        gap_s = 0.0 if kind == "deploy_all" else random.choice((0.1, 0.4))
+        count = 1 if kind == "deploy_one" else len(hosts) if random.random() < 0.7 else random.randint(1, len(hosts))
+        for position, host in enumerate(hosts[:count]):
+            self._targets.after(position * gap_s, self._restart_with, host, code)
+        self._targets.after(count * gap_s, self.start)
+
+    def _restart_with(self, host: Host, code: Code) -> None:
+        if host.code is code:
+            return
+        self._scheduler.trace_line(f"-- {node_name(host.node)} gets the code {code.fingerprint}")
+        host.code = code
+        down_s = self._random.choice((0.01, 0.1))
+        if self._random.random() < self._clean_rate:
+            host.shut_down(lambda: self._targets.after(down_s, self._targets.restart, host))
+        elif host.crash("killed for a deploy"):
+            self._targets.after(down_s, self._targets.restart, host)
+
+    def watch(self, healed: Collection[NodeId]) -> None:
+        """After the faults have ended, roll a node back whenever every healed voter's state stays refuted."""
+        states = [self._hosts[node] for node in self._targets.membership.states if node in healed]
+        hosts = [host for host in states if host.is_up and not host.faults.is_state_full]
+        is_stuck = all(host.driver.applier.is_refuted for host in hosts)
+        if is_stuck and self._was_stuck:
+            self._roll_back([host for host in hosts if host.driver.applier.is_refuted])
+        self._was_stuck = is_stuck and not self._was_stuck
+        self._scheduler.after(ROLLBACK_AFTER_S, self.watch, healed)
+
+    def _roll_back(self, hosts: Sequence[Host]) -> None:
+        """Restart one of ``hosts`` with code that computes the certified results from its stored state."""
+        for host in hosts:
+            history = self._checker.deploys.certified_history()
+            host.crash("killed for a rollback")
+            host.store.crash()
+            stored = read_meta(host.store)
+            is_usable = stored.applied_through not in history or history[stored.applied_through][0] == stored.digest
+            if is_usable:
+                self._rollbacks += 1
+                self._targets.count["rollback_to_recover"] += 1
+                by_slot = {slot: behaviour for slot, (_, behaviour) in history.items()}
+                host.code = Code(f"rollback{self._rollbacks}", host.code.behaviour, by_slot)
+            self._targets.restart(host)
+            if is_usable:
+                return

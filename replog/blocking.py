@@ -542,6 +542,7 @@ def open_replica(
     *,
     options: ClientOptions | None = None,
     exit_on_failure: bool = False,
+    code_fingerprint: str | None = None,
 ) -> Iterator[EmbeddedReplica]:
     """Return a context manager that runs a replica in background threads. See ``replog.open_replica`` for the
     arguments and other errors.
@@ -555,7 +556,9 @@ def open_replica(
     from .embedding import open_replica as open_async  # A program that only connects need not import the node.
 
     interrupter = _Interrupter()
-    opened = open_async(config, machine, options=options, exit_on_failure=exit_on_failure)
+    opened = open_async(
+        config, machine, options=options, exit_on_failure=exit_on_failure, code_fingerprint=code_fingerprint
+    )
     runner = _Runner(opened, interrupter.interrupt)
     try:
         try:

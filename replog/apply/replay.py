@@ -26,6 +26,7 @@ from replog.paxos.values import stamp_of
 from .applier import Applier
 from .compatibility import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
 from .executor import Outcome
+from .ledger import CodeState, Refutation
 from .outcomes import Replies
 from .versions import CLUSTER_VERSION_10
 
@@ -132,16 +133,22 @@ def replay(
         digests: The replicas' state digests after some slots, in hex.
 
     Raises:
-        Refused: The replayed state does not match one of ``digests``.
+        Refused: The replayed state does not match a certificate in the log, or one of ``digests``.
         StorageError: The state cannot be read or written.
         KeyboardInterrupt: Ctrl-C was pressed. It is raised only between slots.
     """
     first_failed_slot, first_error, compared_through = BEFORE_LOG, "", BEFORE_LOG
+    began_after = applier.applied_through
     for slot, value in slots:
         if (through is not None and slot > through) or (until_ms is not None and stamp_of(value) > until_ms):
             break
+        before = applier.code_state
         with defer_interrupts():
             outcomes = applier.apply(slot, value)
+        if applier.refutation is not None:
+            raise _refuted(applier.refutation, before)
+        if applier.code_state is not None and applier.code_state.certified_slot > began_after:
+            compared_through = max(compared_through, applier.code_state.certified_slot)
         if applier.commands_failed and not first_failed_slot:
             first_failed_slot, first_error = slot, _first_error(slot, outcomes)
         if slot in digests:
@@ -155,6 +162,17 @@ def replay(
         first_failed_slot=first_failed_slot,
         first_error=first_error,
         compared_through=compared_through,
+    )
+
+
+def _refuted(refutation: Refutation, before: CodeState | None) -> Refused:
+    code = refutation.certified_code or (before.in_force if before else "")
+    theirs = f"The cluster ran the code {code} there" if code else "The cluster ran other code there"
+    return Refused(
+        f"the replayed state differs from the replicas' state: this state machine computes other results in "
+        f"{refutation.slots}. {theirs}. Name that state machine (--state-machine or --config), or stop before slot "
+        f"{refutation.first_slot}. If the archive spans a change of behaviour, use a backup made after the change; "
+        'see "Restore across a change of code" in docs/operate/upgrade.md.'
     )
 
 

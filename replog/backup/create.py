@@ -341,5 +341,6 @@ def is_shared(own: NodeStatus, statuses: Sequence[NodeStatus], meta: Meta) -> bo
 
 
 def _digests(status: NodeStatus) -> set[tuple[int, str]]:
-    """Return the (slot, digest) pairs of a node's current state and of its last checkpoint."""
-    return {(status.applied_through, status.digest), (status.checkpoint_slot, status.checkpoint_digest)}
+    """Return the (slot, digest) pairs of a node's current state and of its last checkpoint, if they are verified."""
+    pairs = {(status.applied_through, status.digest), (status.checkpoint_slot, status.checkpoint_digest)}
+    return {(slot, digest) for slot, digest in pairs if digest}

@@ -9,6 +9,7 @@ from typing import Any, Final
 import attrs
 from attrs.validators import ge, gt, le
 
+from replog.apply.fingerprint import check_fingerprint
 from replog.apply.sessions import SessionOptions
 from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
@@ -258,6 +259,11 @@ def _check_bind(_config: object, _attribute: object, bind: str) -> None:
             raise ValueError(f"bind: {error}") from None
 
 
+def _check_code_fingerprint(_config: object, _attribute: object, text: str) -> None:
+    if text:
+        check_fingerprint(text)
+
+
 def _check_state_machine(_config: object, _attribute: object, name: str) -> None:
     module, colon, class_name = name.partition(":")
     if name and not (colon and module and class_name):
@@ -275,6 +281,8 @@ class ReplicaConfig:
             clients use these addresses unless the log records others. A founding member must list all founders.
         bind: The ``host:port`` to listen on. The default is this node's address in ``members``, or else in the log.
         state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
+        code_fingerprint: Identifies this node's code, such as a commit hash or an image digest. It must change whenever
+            the state machine, its libraries, Python or replog changes. If empty, the node computes it from those.
         insecure: Allow listening on a non-loopback address without TLS. Any host that can connect gets full control.
         access: The roles of each client identity, such as ``{"client/shop-*": ("read", "write")}``. If it is empty,
             every client may read and write, and ``client/admin`` and clients without TLS have all roles.
@@ -290,6 +298,7 @@ class ReplicaConfig:
     members: dict[NodeId, str] = attrs.field(converter=_by_node, validator=_check_members)
     bind: str = attrs.field(default="", validator=[_check_text, _check_bind])
     state_machine: str = attrs.field(default="", validator=[_check_text, _check_state_machine])
+    code_fingerprint: str = attrs.field(default="", validator=[_check_text, _check_code_fingerprint], kw_only=True)
     insecure: bool = attrs.field(default=False, validator=attrs.validators.instance_of(bool))
     access: dict[str, frozenset[Role]] = attrs.field(factory=dict, converter=rules_checked)
     paxos: PaxosOptions = attrs.field(factory=PaxosOptions, validator=_check_kind)

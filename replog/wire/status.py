@@ -120,6 +120,12 @@ class NodeVersions:
         migrating_from: The version from which rows are still being migrated, or None.
         migration_steps: The number of steps of that migration that have succeeded.
         migration_error: Why that migration is paused; empty if it is not.
+        code: The node's code fingerprint. Empty if it is unknown or the node is a witness.
+        code_in_force: The fingerprint in force. Empty before cluster version 10.
+        is_guarded: Whether replies wait for a certificate.
+        certified_through: The last slot that a certificate covers.
+        code_problem: Where this node's code computed other results than the cluster; empty if it did not.
+        is_refuted: Whether the node answers nothing until a snapshot has replaced its state.
     """
 
     python: str = ""
@@ -136,6 +142,12 @@ class NodeVersions:
     migrating_from: int | None = None
     migration_steps: int = 0
     migration_error: str = ""
+    code: str = ""
+    code_in_force: str = ""
+    is_guarded: bool = False
+    certified_through: int = 0
+    code_problem: str = ""
+    is_refuted: bool = False
 
 
 @attrs.frozen(kw_only=True)

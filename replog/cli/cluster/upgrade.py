@@ -39,7 +39,10 @@ def _print_status(found: UpgradeStatus) -> None:
         print_text(f"migration: paused after {found.migration_steps:,} steps: {shown(found.migration_error)}")
     elif found.is_migrating:
         print_text(f"migration: running, {found.migration_steps:,} steps done")
-    table = new_table("NODE", "ROLE", "REPLOG", "CLUSTER", "PYTHON", "STATE MACHINE", "VERSIONS")
+    if found.code_in_force:
+        guard = "; replies are guarded" if found.is_guarded else ""
+        print_text(f"code in force: {shown(found.code_in_force)}{guard}")
+    table = new_table("NODE", "ROLE", "REPLOG", "CLUSTER", "PYTHON", "STATE MACHINE", "VERSIONS", "CODE")
     for member in found.members:
         table.add_row(*(shown(cell) or "-" for cell in _row(member)))
     print_table(table)
@@ -50,10 +53,19 @@ def _print_status(found: UpgradeStatus) -> None:
 def _row(member: MemberVersions) -> tuple[str, ...]:
     versions = member.versions
     if versions is None:
-        return (member.node, "down", "", "", "", "", "")
+        return (member.node, "down", "", "", "", "", "", "")
     machines = "" if member.role == "witness" else _range(versions.machine_min, versions.machine_max)
     clusters = _range(versions.cluster_min, versions.cluster_max)
-    return (member.node, member.role, member.release, clusters, versions.python, versions.machine, machines)
+    return (
+        member.node,
+        member.role,
+        member.release,
+        clusters,
+        versions.python,
+        versions.machine,
+        machines,
+        versions.code,
+    )
 
 
 def _range(oldest: int, newest: int) -> str:

@@ -38,6 +38,7 @@ def serve(
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
     bind: Annotated[str | None, Parameter(metavar="HOST:PORT")] = None,
     state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS")] = None,
+    code_fingerprint: Annotated[str | None, Parameter(metavar="TEXT")] = None,
     insecure: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     log_level: LogLevelOption = "info",
     log_format: LogFormatOption = "auto",
@@ -58,6 +59,8 @@ def serve(
         data_dir: The data directory, formatted by `replog init` or `replog join`.
         bind: The address to listen on. Defaults to the node's own address in the member list.
         state_machine: The state machine to run.
+        code_fingerprint: Identifies the deployed code, such as a commit hash or an image digest. By default, it is a
+            hash of the state machine's source and of the versions of its libraries, Python and replog.
         insecure: Allow listening on a non-loopback address without TLS. Anyone who reaches the port has full access, so
             use this only on a trusted network.
         record: Write an execution trace for `replog sim --replay-record`. This slows the node down.
@@ -71,7 +74,7 @@ def serve(
     dedicate_process()
     log_through_sink()
     flags = {"data_dir": data_dir, "bind": bind, "state_machine": state_machine, "insecure": insecure or None}
-    settings = load_config(config, flags)
+    settings = load_config(config, {**flags, "code_fingerprint": code_fingerprint})
     if record_contents and record is None:
         raise ConfigError("--record-contents requires --record FILE; give both.")
     recorder = _recorder(record, record_bytes_max, is_with_contents=record_contents)
@@ -170,5 +173,6 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
                 address=node.address,
                 cluster=node.identity.cluster.hex(),
                 state_machine=settings.state_machine,
+                code=node.driver.verifier.code,
             )
             settle_in()

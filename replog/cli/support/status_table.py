@@ -13,7 +13,7 @@ import attrs
 from replog.cli_kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
 from replog.client.admin.quorum_analysis import connected_peers_of
-from replog.client.admin.upgrade import describe_machines, upgrade_status_of
+from replog.client.admin.upgrade import describe_code, describe_machines, upgrade_status_of
 from replog.wire.status import format_moment, format_span
 
 if TYPE_CHECKING:
@@ -141,6 +141,8 @@ def render_cluster(report: ClusterReport, *, width: int) -> Group:
         lines.append(Text(line))
     if line := versions_line(report):
         lines.append(Text(shown(line)))
+    if (status := upgrade_status_of(report)) is not None and (line := describe_code(status)):
+        lines.append(Text(shown(f"code: {line}")))
     lines += [Text(line) for line in saved_lines(report.saved)]
     for step in report.next_steps:
         lines.append(Text.assemble(("next: ", "bold"), step))

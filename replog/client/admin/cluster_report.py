@@ -305,8 +305,27 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
     unknown = [
         f"{address} is not a member's address" for address in _unknown_addresses(members) if not _down_members(members)
     ]
-    others = [*_divergences(up), *clocks, *_other_clusters(standing), *unknown]
+    outvoted = [f"{member.node}'s code computes other results" for member in _outvoted(members)]
+    others = [*_divergences(up), *outvoted, *clocks, *_other_clusters(standing), *unknown]
     return [*silent, *lost, *late, *full, *learners, *others]
+
+
+def _outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:
+    """Return the members whose code has lost a comparison of results."""
+    return [member for member in members if member.versions is not None and member.versions.code_problem]
+
+
+def _code_advice(members: Sequence[MemberReport]) -> list[str]:
+    """Return what to do about members whose code has lost a comparison of results."""
+    outvoted = _outvoted(members)
+    if not outvoted:
+        return []
+    page = 'see "A node computes other results" in docs/operate/upgrade.md.'
+    states = [member.versions for member in members if member.versions is not None and member.versions.code]
+    if all(versions.is_refuted for versions in states):
+        return [f"no running node can reproduce the certified results: start one with the previous code; {page}"]
+    steps = [f"{member.node}: {member.versions.code_problem}." for member in outvoted if member.versions]
+    return [*steps, f"start {', '.join(member.node for member in outvoted)} with the code that the others run; {page}"]
 
 
 def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
@@ -449,6 +468,7 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
             "check that every node runs the same, deterministic state machine "
             f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(standing)}.'
         )
+    steps += _code_advice(members)
     if len(silent) == len(members):
         steps.append(
             "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, the "

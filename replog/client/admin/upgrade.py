@@ -58,6 +58,8 @@ class UpgradeStatus:
         migration_steps: The number of steps of that migration that have succeeded.
         migration_error: Why that migration is paused; empty if it is not.
         members: One entry for each member.
+        code_in_force: The code fingerprint in force. Empty before cluster version 10.
+        is_guarded: Whether replies wait until a quorum has computed the same result.
         next_steps: Advice for the operator; empty if no action is needed.
     """
 
@@ -70,6 +72,8 @@ class UpgradeStatus:
     migration_error: str
     members: tuple[MemberVersions, ...]
     next_steps: tuple[str, ...] = ()
+    code_in_force: str = ""
+    is_guarded: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -110,7 +114,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
     answered = [(row.applied_through or 0, row.versions) for row in rows if row.versions is not None]
     if not answered:
         return None
-    newest = max(answered, key=lambda pair: pair[0])[1]
+    newest = max(answered, key=lambda pair: (bool(pair[1].machine), pair[0]))[1]  # a witness follows only some entries
     members = tuple(
         MemberVersions(node=row.node, role=row.role, release=row.version, versions=row.versions) for row in rows
     )
@@ -124,6 +128,8 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         migration_steps=newest.migration_steps,
         migration_error=newest.migration_error,
         members=members,
+        code_in_force=newest.code_in_force,
+        is_guarded=newest.is_guarded,
     )
     return attrs.evolve(status, next_steps=tuple(_next_steps(status, full)))
 
@@ -164,6 +170,21 @@ def describe_machines(status: UpgradeStatus) -> str:
     if len(groups) == 1:
         return next(iter(groups))
     return "; ".join(f"{text} on {', '.join(nodes)}" for text, nodes in groups.items())
+
+
+def describe_code(status: UpgradeStatus) -> str:
+    """Describe the members' code fingerprints, the one in force and the guard; empty if no member reports one."""
+    groups: dict[str, list[str]] = {}
+    for member in status.members:
+        if member.versions is not None and member.versions.code:
+            groups.setdefault(member.versions.code, []).append(member.node)
+    parts = [
+        f"{code}{f' on {nodes}' * (len(groups) > 1)}{' (in force)' * (code == status.code_in_force)}"
+        for code, nodes in ((code, ", ".join(nodes)) for code, nodes in groups.items())
+    ]
+    if parts and status.code_in_force and status.code_in_force not in groups:
+        parts.append(f"{status.code_in_force} is in force")
+    return "; ".join([*parts, *["replies are guarded"] * (bool(parts) and status.is_guarded)])
 
 
 # --- finalize and activate ---

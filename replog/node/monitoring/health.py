@@ -44,6 +44,7 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     yield Check("leader", "" if replica.leader else "it knows of no leader")
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
     yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
+    yield Check("code", driver.verifier.problem or _unverified(node))
     is_fetching = driver.jobs.is_installing or replica.fetched_bytes is not None
     yield Check("state", "it is fetching a snapshot from another node" if is_fetching else "")
     yield Check(
@@ -55,3 +56,17 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
         )
         waits_s = driver.times.oldest_proposal_s
         yield Check("chosen", f"its proposals have waited {waits_s:.0f} s for votes" if waits_s > BEHIND_S_MAX else "")
+
+
+def _unverified(node: NodeView) -> str:
+    """Describe results of other code than was in force that no certificate covers yet, unless the node is a learner.
+
+    A voter has them only after a restart with new code. It must not pass its first probe before they are compared.
+    """
+    applier, state = node.applier, node.applier.code_state
+    if state is None or applier.is_bare or not node.replica.membership.is_voter(node.node):
+        return ""
+    chain = applier.digest_chain(())
+    if chain.trusted_through >= chain.unguarded_through:
+        return ""
+    return f"its results after slot {chain.trusted_through} come from code that was not in force, and are unverified"

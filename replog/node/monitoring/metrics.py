@@ -454,6 +454,21 @@ METRICS: Final = (
         lambda look: int(look.replica.contradiction is not None),
     ),
     Metric(
+        "replog_replies_guarded",
+        "1 while replies wait for a certificate, because nodes run different code or verify_always is set.",
+        lambda look: int(look.applier.code_state is not None and look.applier.code_state.is_guarded),
+    ),
+    Metric(
+        "replog_code_outvoted",
+        "1 while the node is not ready because its code has computed other results than the cluster.",
+        lambda look: int(bool(look.driver.verifier.recovery.finding)),
+    ),
+    Metric(
+        "replog_state_refutations_total",
+        "Times that a certificate contradicted the node's state, so that the node needed a snapshot.",
+        lambda look: look.driver.verifier.recovery.times_refuted,
+    ),
+    Metric(
         "replog_digest_slot",
         "The slot of the latest state digest that the node compares with its peers.",
         lambda look: look.applier.checkpoint()[0],

@@ -7,11 +7,12 @@ from typing import Any
 
 import attrs
 
+from replog.apply.ledger import CodeState
 from replog.apply.metadata import Restored
 from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
-from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
@@ -41,6 +42,10 @@ def report(node: NodeView) -> NodeStatus:
     driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
     leader, leader_address = driver.position.leader_address()
     checkpoint_slot, checkpoint_digest = applier.checkpoint()
+    # Archives and backups rely on these digests, so only verified ones are reported.
+    verified_through = driver.position.verified_through
+    if checkpoint_slot > verified_through:
+        checkpoint_slot, checkpoint_digest = BEFORE_LOG, b""
     is_voter = membership.is_voter(node.node)
     status = NodeStatus(
         node=node_name(node.node),
@@ -55,7 +60,7 @@ def report(node: NodeView) -> NodeStatus:
         applied_through=applier.applied_through,
         compacted_through=replica.compacted_through,
         durable_through=applier.durable_through,
-        digest="" if applier.is_bare else applier.digest.hex(),
+        digest="" if applier.is_bare or applier.applied_through > verified_through else applier.digest.hex(),
         checkpoint_slot=checkpoint_slot,
         checkpoint_digest=checkpoint_digest.hex(),
         is_voter=is_voter,
@@ -103,7 +108,7 @@ def report(node: NodeView) -> NodeStatus:
 
 def _versions(driver: Driver) -> NodeVersions:
     profile, versions = driver.upgrades.profile, driver.applier.versions
-    progress = versions.migration
+    progress, code_state = versions.migration, driver.applier.code_state or CodeState(is_guarded=False)
     return NodeVersions(
         python=profile.python,
         wire_min=profile.wire_min,
@@ -119,6 +124,12 @@ def _versions(driver: Driver) -> NodeVersions:
         migrating_from=progress.from_version if progress else None,
         migration_steps=progress.steps if progress else 0,
         migration_error=progress.error if progress else "",
+        code="" if driver.applier.is_bare else driver.verifier.code,
+        code_in_force=code_state.in_force,
+        is_guarded=code_state.is_guarded,
+        certified_through=code_state.certified_slot,
+        code_problem=driver.verifier.recovery.finding,
+        is_refuted=driver.applier.is_refuted,
     )
 
 
@@ -219,6 +230,8 @@ def _problems(driver: Driver) -> Iterator[str]:
     replica = driver.replica
     if driver.peer_handler.problem:
         yield driver.peer_handler.problem
+    if driver.verifier.problem:
+        yield driver.verifier.problem
     contradiction = replica.contradiction
     if contradiction is not None:
         others = ", ".join(f"{node_name(node)}'s" for node in contradiction.against)

@@ -108,6 +108,13 @@ class Verifier:
         """Whether certificates, and not the peers' heartbeats, decide if this node's state is right."""
         return bool(self.code) and (self._state is not None or self._is_asked)
 
+    @property
+    def problem(self) -> str:
+        """Why this node is not ready to serve with its code or its state; empty if it is."""
+        if self.recovery.finding or self._applier.refutation is None:
+            return self.recovery.finding
+        return "its state must be replaced by a snapshot"
+
     # --- events ---
 
     def wake(self) -> None:

@@ -1,0 +1,169 @@
+"""A client's side of watches: flow control, resumption, timeouts, and nodes of the previous release."""
+
+from __future__ import annotations
+
+import math
+import random
+from typing import Any
+
+import pytest
+
+from replog.client.core.endpoints import Endpoints
+from replog.client.core.keepalive import Verdict
+from replog.client.core.protocol import ClientProtocol
+from replog.client.core.watches import QUIET_S_MAX, SNAPSHOT_ATTEMPTS_MAX, WatchState
+from replog.client.options import ClientOptions
+from replog.client.watch import START, decode_cursor, encode_cursor
+from replog.errors import ClusterReplaced, NotAllowed, Refused, Unavailable
+from replog.paxos.ballot import NodeId, Slot
+from replog.wire.client_messages import (
+    NOT_ALLOWED,
+    NodeMessage,
+    NotLeader,
+    Query,
+    QueryAnswers,
+    QueryRefused,
+    RequestRefused,
+)
+from replog.wire.link_progress import Flow
+from replog.wire.profile import BASE_PROFILE, CLIENT_PROFILE, Profile
+from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
+
+DIGEST = b"d" * 8
+
+
+class Watching:
+    """A client protocol with one watch, connected to node 1."""
+
+    def __init__(self, profile: Profile = CLIENT_PROFILE, timeout_s: float = math.inf) -> None:
+        options, rng = ClientOptions(), random.Random(0)
+        self.now_s = 0.0
+        self.protocol = ClientProtocol(id, lambda: bytes(16), Endpoints(["a:1"], options, rng), options, rng)
+        self.watch = WatchState(b"p")
+        self._timeout_s = timeout_s
+        self.consume()
+        self.connect(profile)
+
+    def connect(self, profile: Profile = CLIENT_PROFILE) -> None:
+        if self.protocol.connection.is_linked:
+            self.protocol.on_lost(None, self.now_s)
+            self.protocol.connection.on_rested()
+        self.protocol.connection.dial(self.now_s)
+        self.protocol.on_greeted(1, self.now_s, profile=profile)
+
+    def sent(self) -> list[Any]:
+        self.now_s += 2.0
+        return self.protocol.take(self.now_s)
+
+    def hear(self, *messages: NodeMessage) -> None:
+        self.protocol.on_messages(messages, self.now_s)
+
+    def consume(self) -> None:
+        self.watch.batch = None
+        self.protocol.watches.want(self.watch, self._timeout_s)
+
+
+def test_the_next_batch_is_requested_only_after_the_caller_has_taken_one() -> None:
+    client = Watching()
+    assert client.sent() == [WatchStart(1, b"p")]
+    client.hear(WatchChanges(1, [], 5, DIGEST, is_reset=True))
+    assert (client.sent(), client.protocol.is_waited_for) == ([], False)
+    client.consume()
+    assert client.sent() == [WatchNext(1)]
+    client.protocol.watches.drop(client.watch)
+    client.protocol.end_overdue(client.now_s)
+    assert (client.sent(), client.protocol.is_waited_for) == ([WatchCancel(1)], False)
+
+
+def test_a_new_connection_resumes_after_the_last_batch_or_progress() -> None:
+    client = Watching()
+    client.sent()
+    client.hear(WatchChanges(1, [], 5, DIGEST, is_reset=True))
+    client.connect()
+    assert (client.sent(), client.watch.batch is None) == ([], False)
+    client.consume()
+    assert client.sent() == [WatchStart(2, b"p", 5, DIGEST)]
+    client.hear(WatchProgress(2, 9, b"e" * 8), WatchChanges(1, [(b"p", b"late")], 6, DIGEST))
+    client.connect()
+    assert (client.sent(), client.watch.batch) == ([WatchStart(3, b"p", 9, b"e" * 8)], None)
+
+
+def test_an_interrupted_snapshot_starts_over() -> None:
+    client = Watching()
+    client.sent()
+    client.hear(WatchChanges(1, [(b"p", b"")], 5, DIGEST, is_reset=True, is_complete=False))
+    client.consume()
+    client.connect()
+    assert client.sent() == [WatchStart(2, b"p")]
+
+
+def test_a_watch_waits_for_a_leader() -> None:
+    client = Watching()
+    client.sent()
+    client.hear(RequestRefused(1, "not_leader", ""), NotLeader(NodeId(0), ""))
+    assert (client.sent(), client.protocol.deadline_s) == ([], math.inf)
+    client.hear(NotLeader(NodeId(1), "a:1"))
+    assert client.sent() == [WatchStart(2, b"p")]
+
+
+def test_snapshots_that_keep_expiring_become_an_error() -> None:
+    client = Watching()
+    for _ in range(SNAPSHOT_ATTEMPTS_MAX):
+        assert client.watch.error is None
+        (start,) = client.sent()
+        client.hear(RequestRefused(start.watch, SNAPSHOT_EXPIRED, "too slow"))
+    assert isinstance(client.watch.error, Unavailable)
+
+
+def test_the_timeout_runs_only_while_no_node_serves_the_watch() -> None:
+    client = Watching(timeout_s=5.0)
+    client.sent()
+    client.protocol.end_overdue(2.0)
+    client.hear(WatchProgress(1, 5, DIGEST))
+    client.protocol.end_overdue(100.0)
+    client.connect()
+    errors = []
+    for now_s in (101.0, 105.0, 106.0):
+        client.protocol.end_overdue(now_s)
+        errors.append(type(client.watch.error))
+    assert errors == [type(None), type(None), Unavailable]
+
+
+def test_a_quiet_watch_pings_rarely() -> None:
+    client = Watching()
+    client.sent()
+    client.hear(WatchProgress(1, 5, DIGEST))
+    pinged_s = next(
+        step / 20 for step in range(100) if client.protocol.judge(Flow(10, 0, 0), step / 20) is Verdict.PING
+    )
+    assert QUIET_S_MAX <= pinged_s < 2 * QUIET_S_MAX
+
+
+def test_a_missing_role_and_a_replaced_cluster_are_errors() -> None:
+    refused, replaced = Watching(), Watching()
+    refused.sent()
+    refused.hear(RequestRefused(1, NOT_ALLOWED, "lacks the role read"))
+    replaced.protocol.retire("restored")
+    assert (type(refused.watch.error), type(replaced.watch.error)) == (NotAllowed, ClusterReplaced)
+
+
+def test_an_old_node_gets_no_watch_message_and_fails_the_watch_only_if_it_leads() -> None:
+    client = Watching(BASE_PROFILE)
+    assert (client.sent(), client.sent()) == ([Query(1, False, [])], [])
+    client.hear(QueryRefused(1, 0, "not_leader", ""), NotLeader(NodeId(2), "b:1"))
+    client.connect()
+    assert client.sent() == [WatchStart(2, b"p")]
+    client.connect(BASE_PROFILE)
+    (probe,) = client.sent()
+    client.hear(QueryAnswers(probe.first_id, Slot(1), []))
+    assert type(client.watch.error) is Refused
+    assert "replog 0.1.0" in str(client.watch.error)
+
+
+def test_a_cursor_names_its_position_and_its_prefix() -> None:
+    cursor = encode_cursor(b"p", 10**12, DIGEST)
+    assert decode_cursor(b"p", cursor) == (10**12, DIGEST)
+    assert {decode_cursor(b"p", start) for start in (None, "", START, encode_cursor(b"p", 5, b""))} == {(0, b"")}
+    for wrong in (cursor + "\n", cursor[:-1], "9" * 30 + cursor, encode_cursor(b"q", 1, DIGEST)):
+        with pytest.raises(ValueError, match="cursor"):
+            decode_cursor(b"p", wrong)

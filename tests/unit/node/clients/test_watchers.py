@@ -1,0 +1,302 @@
+"""A node's side of watches: snapshots, exact changes, resumption on another node, and limits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from replog.apply import change_feed
+from replog.apply.outcomes import Replies
+from replog.node.clients import watchers
+from replog.node.clients.position import NodePosition
+from replog.node.interface.authorization import Role
+from replog.node.interface.events import ClientClosed, ClientMessages
+from replog.paxos.ballot import Slot
+from replog.state_machine import Command, State
+from replog.wire.client_messages import NOT_ALLOWED, NotLeader, RequestRefused
+from replog.wire.watch_messages import (
+    SNAPSHOT_EXPIRED,
+    TOO_MANY_WATCHERS,
+    WatchCancel,
+    WatchChanges,
+    WatchNext,
+    WatchProgress,
+    WatchStart,
+)
+from tests.unit.node.drivers import DrivenNode, Drivers
+from tests.unit.node.feed_machine import Scripted, script
+
+
+class Stage:
+    """A cluster of drivers whose leader has one client, which writes and watches."""
+
+    def __init__(self, count: int = 3, machine: type[Scripted] = Scripted, **node: Any) -> None:
+        self.cluster = Drivers(count, lambda _clock: machine(), **node)
+        self.leader = self.cluster.leader()
+
+    def write(self, *commands: bytes) -> None:
+        before = len(self.leader.heard(Replies))
+        self.leader.submit(*commands)
+        self.cluster.until(lambda: len(self.leader.heard(Replies)) > before)
+
+    def wait(self, seconds: float = 0.1) -> None:
+        end_s = self.cluster.clock.now_s + seconds
+        self.cluster.until(lambda: self.cluster.clock.now_s >= end_s)
+
+    def ask(self, message: WatchStart | WatchNext, node: DrivenNode | None = None) -> Any:
+        """Send a request, and return the answer that arrives within a moment, or None."""
+        (node or self.leader).ask(message)
+        return self.take(message.watch, node)
+
+    def take(self, watch: int, node: DrivenNode | None = None) -> Any:
+        """Wait a moment, then remove and return the only message for a watch, or None. Changes hide progress."""
+        self.wait()
+        heard = (node or self.leader).link.heard
+        own = [one for one in heard if getattr(one, "watch", getattr(one, "request", 0)) == watch]
+        heard[:] = [one for one in heard if one not in own]
+        answers = [one for one in own if not isinstance(one, WatchProgress)] or own[-1:]
+        assert len(answers) <= 1
+        return answers[0] if answers else None
+
+    def fail_over(self) -> None:
+        old = self.leader
+        old.is_alone = True
+        self.cluster.until(lambda: not old.is_leading)
+        self.leader = self.cluster.until_led()
+
+
+def test_a_snapshot_is_followed_by_each_commands_writes_in_order() -> None:
+    stage = Stage()
+    stage.write(script(("a/1", "x"), ("b/1", "x")))
+    first = stage.ask(WatchStart(1, b"a/"))
+    assert (first.changes, first.is_reset, first.is_complete) == ([(b"a/1", b"x")], True, True)
+    stage.write(script(("a/2", "1"), ("a/1", None)), script(("a/3", "undone"), ()), script(("a/2", "2"), ("a0", "x")))
+    assert stage.take(1) is None  # the client has not asked yet
+    stage.write(script(("a/", "")))
+    batch = stage.ask(WatchNext(1))
+    assert (batch.changes, batch.is_reset) == ([(b"a/2", b"1"), (b"a/1", None), (b"a/2", b"2"), (b"a/", b"")], False)
+
+
+def test_a_change_leaves_with_the_reply_to_its_command() -> None:
+    stage = Stage(1)
+    stage.ask(WatchStart(1, b""))
+    stage.ask(WatchNext(1))
+    stage.leader.submit(script(("a", "x")))
+    stage.cluster.settle()
+    assert [type(message) for message in stage.leader.link.heard[-2:]] == [Replies, WatchChanges]
+
+
+def test_writes_that_the_digest_folds_in_the_middle_of_a_slot_are_delivered() -> None:
+    stage = Stage(1)
+    stage.ask(WatchStart(1, b""))
+    stage.write(script(*((f"{number:05}", "x") for number in range(5000))), script(("last", "x")))
+    assert len(stage.ask(WatchNext(1)).changes) == 5001
+
+
+def test_the_pages_of_a_snapshot_show_one_moment() -> None:
+    stage = Stage(watch_page_bytes=1)
+    stage.write(script(("a", "old"), ("b", "old")))
+    pages = [stage.ask(WatchStart(1, b""))]
+    stage.write(script(("b", "new"), ("c", "new")))
+    pages += [stage.ask(WatchNext(1)) for _ in range(3)]
+    assert [(page.changes, page.is_reset, page.is_complete) for page in pages] == [
+        ([(b"a", b"old")], True, False),
+        ([(b"b", b"old")], False, False),
+        ([], False, True),
+        ([(b"b", b"new"), (b"c", b"new")], False, True),
+    ]
+
+
+def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watchers, "SNAPSHOTS_MAX", 1)
+    stage = Stage(watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
+    stage.write(script(("a", "x"), ("b", "x")))
+    assert stage.ask(WatchStart(1, b"")).is_reset
+    assert stage.ask(WatchStart(2, b"")) is None
+    assert stage.ask(WatchStart(3, b"small")).is_complete
+    stage.wait(0.8)
+    assert stage.take(1).code == SNAPSHOT_EXPIRED
+    assert stage.take(2).is_reset
+
+
+def test_a_full_state_disk_closes_the_snapshots() -> None:
+    stage = Stage(1, watch_page_bytes=1)
+    stage.write(script(("a", "x"), ("b", "x")))
+    stage.ask(WatchStart(1, b""))
+    stage.leader.driver.jobs.is_full = True
+    assert stage.take(1).code == SNAPSHOT_EXPIRED
+
+
+def test_a_watch_resumes_on_the_next_leader_even_right_after_it_began() -> None:
+    stage = Stage()
+    stage.leader.ask(WatchStart(1, b""))
+    stage.cluster.settle()
+    (first,) = stage.leader.heard(WatchChanges)
+    for value in "123":  # no heartbeat is sent in between
+        stage.leader.submit(script(("a", value)))
+        stage.cluster.settle()
+    old = stage.leader
+    stage.fail_over()
+    assert [(refusal.request, refusal.code) for refusal in old.heard(RequestRefused)] == [(1, "not_leader")]
+    batch = stage.ask(WatchStart(2, b"", first.slot, first.digest))
+    assert (batch.changes, batch.is_reset) == ([(b"a", b"1"), (b"a", b"2"), (b"a", b"3")], False)
+
+
+def test_a_quiet_watch_is_told_its_progress_and_resumes_from_it() -> None:
+    stage = Stage(watch_history_bytes=1000)
+    stage.ask(WatchStart(1, b"quiet"))
+    stage.ask(WatchNext(1))
+    for _ in range(10):
+        stage.write(script(("busy", "x" * 100)))
+        stage.wait(0.01)
+    stage.wait(watchers.PROGRESS_INTERVAL_S)
+    progress = stage.take(1)
+    assert progress.slot == stage.leader.driver.applied_through
+    stage.fail_over()
+    assert isinstance(stage.ask(WatchStart(2, b"quiet", progress.slot, progress.digest)), WatchProgress)
+
+
+@pytest.mark.parametrize("wrong", [{"digest": b"x" * 8}, {"slot": 10**9}, {"slot": 0}])
+def test_a_position_from_another_history_gets_a_snapshot(wrong: dict[str, Any]) -> None:
+    stage = Stage()
+    first = stage.ask(WatchStart(1, b""))
+    assert stage.ask(msgspec.structs.replace(WatchStart(2, b"", first.slot, first.digest), **wrong)).is_reset
+
+
+def test_a_stalled_watcher_costs_bounded_memory_and_then_gets_a_snapshot() -> None:
+    stage = Stage(watch_history_bytes=2000)
+    stage.ask(WatchStart(1, b""))
+    for number in range(20):
+        stage.write(script(("a", f"{number:100}")))
+    stage.wait()
+    assert all(0 < node.driver.applier.feed.history_bytes <= 2000 for node in stage.cluster.nodes)
+    batch = stage.ask(WatchNext(1))
+    assert (batch.is_reset, batch.changes) == (True, [(b"a", b"%100d" % 19)])
+    assert stage.leader.driver.watchers.cursors_missed == 1
+
+
+def test_a_slot_that_is_too_large_for_a_frame_causes_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_feed, "SLOT_BYTES_MAX", 100)
+    stage = Stage(1)
+    stage.ask(WatchStart(1, b"a"))
+    stage.write(script(("a", "x" * 200)))
+    assert stage.ask(WatchNext(1)).is_reset
+
+
+def test_nodes_keep_changes_only_while_a_client_watches_and_a_while_after() -> None:
+    stage = Stage(watch_linger_s=1.0)
+
+    def retaining() -> list[bool]:
+        stage.write(script(("a", "x")))
+        stage.wait(0.3)
+        return [node.driver.applier.feed.history_slots > 0 for node in stage.cluster.nodes]
+
+    assert retaining() == [False] * 3
+    stage.ask(WatchStart(1, b""))
+    stage.wait(2.0)
+    assert retaining() == [True] * 3
+    stage.leader.ask(WatchCancel(1))
+    assert retaining() == [True] * 3
+    stage.wait(1.0)
+    assert retaining() == [False] * 3
+
+
+def test_a_history_that_begins_inside_a_slot_leaves_that_slot_out() -> None:
+    class Interrupting(Scripted):
+        def apply(self, state: State, command: Command) -> bytes:
+            applier = stage.leader.driver.applier
+            applier.feed.retain(2**20, applier.applied_through, applier.is_inside_slot)
+            return b""
+
+    stage = Stage(1, Interrupting)
+    stage.write(b"")
+    assert stage.leader.driver.applier.feed.history_slots == 0
+
+
+def test_a_leader_that_is_cut_off_sends_no_snapshot() -> None:
+    stage = Stage()
+    old = stage.leader
+    old.is_alone = True
+    old.ask(WatchStart(1, b""))
+    stage.cluster.until(lambda: old.heard(RequestRefused))
+    assert not old.heard(WatchChanges)
+
+
+def test_only_verified_slots_are_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(1)
+    stage.ask(WatchStart(1, b""))
+    stage.write(script(("a", "verified")))
+    verified = stage.leader.driver.applied_through
+    with monkeypatch.context() as patch:
+        patch.setattr(NodePosition, "verified_through", Slot(verified))
+        stage.leader.ask(WatchStart(2, b""))
+        stage.leader.submit(script(("a", "guarded")))
+        stage.leader.ask(WatchNext(1))
+        assert stage.take(1).changes == [(b"a", b"verified")]
+        assert stage.ask(WatchNext(1)) is None
+        assert stage.ask(WatchStart(3, b"")) is None
+        assert all(b"guarded" not in dict(one.changes).values() for one in stage.leader.heard(WatchChanges))
+    assert stage.take(1).changes == stage.take(3).changes == [(b"a", b"guarded")]
+
+
+def test_a_new_snapshot_is_held_until_its_slot_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(1, watch_history_bytes=1)
+    stage.ask(WatchStart(1, b""))
+    stage.write(script(("a", "verified")))
+    with monkeypatch.context() as patch:
+        patch.setattr(NodePosition, "verified_through", stage.leader.driver.applied_through)
+        stage.write(script(("a", "guarded")))
+        assert stage.ask(WatchNext(1)) is None
+    assert stage.take(1).changes == [(b"a", b"guarded")]
+
+
+def test_a_follower_redirects_and_a_client_needs_the_read_role() -> None:
+    stage = Stage()
+    follower = next(node for node in stage.cluster.nodes if node is not stage.leader)
+    assert stage.ask(WatchStart(1, b""), follower).code == "not_leader"
+    assert follower.heard(NotLeader)[-1].leader == stage.leader.number
+    link = stage.leader.meet("client/writer", frozenset({Role.WRITE}))
+    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(5, b"")]))
+    stage.wait()
+    assert [(one.request, one.code) for one in link.heard if isinstance(one, RequestRefused)] == [(5, NOT_ALLOWED)]
+    assert stage.leader.driver.watchers.count == 0
+
+
+def test_watchers_are_limited_and_end_with_their_connection() -> None:
+    stage = Stage(1, watchers_max=1)
+    link = stage.leader.meet("")
+    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b""), WatchStart(1, b""), WatchNext(9)]))
+    stage.wait()
+    assert stage.ask(WatchStart(1, b"")).code == TOO_MANY_WATCHERS
+    stage.leader.driver.put(ClientClosed(link.number))
+    stage.wait()
+    assert stage.ask(WatchStart(2, b"")).is_reset
+
+
+def test_nothing_is_queued_for_a_connection_that_does_not_drain() -> None:
+    stage = Stage(1)
+    link = stage.leader.meet("")
+    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b"")]))
+    stage.wait()
+    link.unsent_bytes = 1
+    stage.leader.driver.put(ClientMessages(link.number, [WatchNext(1)]))
+    stage.write(script(("a", "x")))
+    stage.wait()
+    assert stage.leader.driver.watchers.batches_sent == 1
+    link.unsent_bytes = 0
+    stage.wait()
+    assert link.heard[-1] == msgspec.structs.replace(link.heard[-1], changes=[(b"a", b"x")])
+
+
+def test_many_watchers_get_several_slots_in_one_batch() -> None:
+    stage, count = Stage(1), 100
+    stage.leader.ask(*(WatchStart(watch, b"") for watch in range(1, count + 1)))
+    stage.wait()
+    for number in range(5):
+        stage.leader.ask(*(WatchNext(watch) for watch in range(1, count + 1)))
+        stage.write(script(("a", f"{number}")))
+    stage.wait()
+    own = [len(batch.changes) for batch in stage.leader.heard(WatchChanges) if batch.watch == count]
+    assert own == [0, 1, 4]

@@ -61,6 +61,10 @@ class EtcdCluster(Cluster):
     def servers(self) -> Mapping[str, int]:
         return {member.name: member.child.pid for member in self._members}
 
+    def endpoint(self, name: str) -> str:
+        """Return the client address of the named member."""
+        return next(member.address for member in self._members if member.name == name)
+
     async def leader(self, *, without: str = "") -> str:
         """Poll the members until one reports that it is the leader, and return its name."""
         with trio.move_on_after(_START_S_MAX):

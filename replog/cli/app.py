@@ -25,6 +25,7 @@ _COMMANDS = (
     (_USING, "call", "data.call:call", "Call a method of a typed service."),
     (_USING, "submit", "data.submit:submit", "Submit commands to the state machine."),
     (_USING, "query", "data.query:query", "Query the state machine."),
+    (_USING, "watch", "data.watch:watch", "Print the keys with a prefix, and every change to them."),
     (_WATCHING, "status", "cluster.status:status", "Show the health of the cluster and its nodes."),
     (_WATCHING, "top", "cluster.top:top", "Show live throughput and latency per node."),
     (_BACKUP, "archive", "data.archive:archive", "Archive the log for point-in-time recovery."),

@@ -65,6 +65,7 @@ class SimIoLoop:
         self._protocol = ClientProtocol(wake, self._new_secret, self._endpoints, options, random)
         self.session = self._protocol.session
         self.reads = self._protocol.reads
+        self.watches = self._protocol.watches
         self.connection = self._protocol.connection
         self._link: ClientLink | None = None
         self._timer_s = math.inf
@@ -91,6 +92,11 @@ class SimIoLoop:
     @property
     def is_waited_for(self) -> bool:
         return self._protocol.is_waited_for
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether any command or read is outstanding. Watches never end, so they do not count."""
+        return self.session.has_work or self.reads.has_work
 
     def leave(self, *, is_killed: bool) -> None:
         """End the application. Unless ``is_killed``, send the client's closing messages first."""
@@ -221,6 +227,8 @@ class SimIoLoop:
         link = self._link
         if link is None:
             return
+        if self.watches.has_unsent and self.connection.is_linked:  # a watch has timed out
+            self._flush()
         match self._protocol.judge(link.flow, now_s):
             case Verdict.PING:
                 self._count["client_ping"] += 1

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import json
 import math
+import sys
 import threading
+from contextlib import aclosing
 from pathlib import Path
 
+import msgspec
 import pytest
 import trio
 
 import replog
 import replog.blocking
-from tests.unit.node.feed_machine import script
+from replog.apply.submissions import Tick
+from replog.ports import free_ports
+from tests.unit.node.feed_machine import Scripted, script
 
 MACHINE = "tests.unit.node.feed_machine:Scripted"
 PATIENT = replog.ClientOptions(timeout_s=120.0)
@@ -140,3 +146,35 @@ async def test_limits_misuse_and_outages(tmp_path: Path) -> None:
             assert (batch.reset, pairs(batch)) == (True, [(b"a", b"1")])
         with pytest.raises(replog.Unavailable):
             await anext(patient)
+
+
+async def run_command(*words: object) -> str:
+    done = await trio.run_process([sys.executable, "-m", "replog", *map(str, words)], capture_stdout=True)
+    return done.stdout.decode()
+
+
+async def test_timers_and_cursors_through_the_command_line_tools_and_a_restore(tmp_path: Path) -> None:
+    async with (
+        replog.local_cluster(replicas=1, state_machine=MACHINE, data_dir=tmp_path / "old") as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        endpoints = "--endpoints", cluster.endpoints[0]
+        await client.submit(script(("k/a", "1"), ("soon", 0, script(("k/b", "2"))), ("late", 10**9, script())))
+        async with aclosing(client.follow()) as log:
+            async for entry in log:  # the tick is an entry without commands
+                if entry.value.endswith(msgspec.msgpack.encode(Tick())):
+                    assert replog.decode_entry(entry).commands == ()
+                    break
+        assert await run_command("watch", "k/", "--once", *endpoints) == "put k/a 1\nput k/b 2\n"
+        await run_command("backup", "create", tmp_path / "state.backup", *endpoints)
+        await client.submit(script(("k/a", None)))
+        cursor = json.loads(await run_command("watch", "k/", "--once", "--json", *endpoints))["cursor"]
+    assert json.loads(await run_command("inspect", tmp_path / "old/n1", "--json"))["state"]["timer_count"] == 1
+    (port,) = free_ports(1)
+    members = {"n1": f"127.0.0.1:{port}"}
+    await run_command("restore", tmp_path / "state.backup", tmp_path / "new", "--member", f"n1={members['n1']}")
+    config = replog.ReplicaConfig(data_dir=tmp_path / "new", members=members)
+    async with replog.open_replica(config, Scripted(), options=PATIENT) as replica:
+        batch = await anext(replica.watch(b"k/", after=cursor))
+        assert (batch.reset, pairs(batch)) == (True, [(b"k/a", b"1"), (b"k/b", b"2")])
+    assert json.loads(await run_command("inspect", tmp_path / "new", "--json"))["state"]["timer_count"] == 1

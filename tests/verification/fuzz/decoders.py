@@ -24,7 +24,8 @@ from pathlib import Path
 import attrs
 import msgspec
 
-from replog.apply.submissions import MalformedSubmission, decode_submission
+from replog.apply.submissions import MalformedSubmission, Tick, decode_submission
+from replog.client.watch import decode_cursor, encode_cursor
 from replog.errors import Damaged
 from replog.net.tls.certificate import read_certificate
 from replog.paxos.ballot import Slot
@@ -63,6 +64,10 @@ def _address(data: bytes) -> object:
     return split_address(data.decode("latin-1"))
 
 
+def _cursor(data: bytes) -> object:
+    return decode_cursor(b"flags/", data.decode("latin-1"))
+
+
 def _certificates() -> list[bytes]:
     """A node's, a client's and an authority's."""
     with tempfile.TemporaryDirectory() as folder:
@@ -79,7 +84,7 @@ def decoders() -> Iterator[Decoder]:
         yield Decoder(
             f"{kind.name.lower()} payloads", partial(decode_payload, kind, wanted=object), (FrameError,), payloads
         )
-    submissions = [msgspec.msgpack.encode(submission) for submission in SUBMISSIONS]
+    submissions = [msgspec.msgpack.encode(submission) for submission in (*SUBMISSIONS, Tick())]
     yield Decoder("submissions", decode_submission, (MalformedSubmission,), submissions)
     values = [encode_value(value) for value in (NoOp(), Batch(1, [b"one", b"two"]), *MEMBERSHIPS.values())]
     yield Decoder("values", decode_value, (MalformedValue,), values)
@@ -88,6 +93,7 @@ def decoders() -> Iterator[Decoder]:
     yield Decoder("snapshots", _snapshot_frame, (Damaged,), [encode_frame(body, b"i" * 16)[0] for body in bodies])
     yield Decoder("reports", decode_status, (FrameError,), [encode_status(NodeStatus(node="n1", cluster_id="ab"))])
     yield Decoder("certificates", read_certificate, (ValueError,), _certificates())
+    yield Decoder("cursors", _cursor, (ValueError,), [encode_cursor(b"flags/", 70_000, b"d" * 8).encode()])
     yield Decoder("addresses", _address, (ValueError,), [b"10.0.0.1:7101", b"[fe80::1%eth0]:7101", b"node.example:1"])
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import client, core, disk, edges, journal, members
+from . import client, core, disk, edges, feed, journal, members
 from .planting import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
@@ -12,5 +12,6 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "client": client.MUTANTS,
     "edges": edges.MUTANTS,
     "journal": journal.MUTANTS,
+    "feed": feed.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

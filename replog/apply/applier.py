@@ -54,6 +54,7 @@ from .metadata import (
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .state_access import Reader, StagedState
+from .state_check import check_state
 from .submissions import (
     Commands,
     Control,
@@ -178,6 +179,8 @@ class Applier:
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
         if self.log_time_ms:
             self._check_versions()
+        if not self.is_bare and self.refutation is None:
+            check_state(machine, store, is_new=not self.log_time_ms)
 
     def _check_versions(self) -> None:
         """Stop applying if the state machine lacks the version in force.

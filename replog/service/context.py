@@ -5,8 +5,10 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, Final
 
+import msgspec
 
-class Frame:
+
+class Frame(msgspec.Struct, gc=False):
     """One run of a command, query, invariant or migration step.
 
     Attributes:
@@ -17,14 +19,11 @@ class Frame:
         loans: The mutable rows that the command has read and not written since, by stored key.
     """
 
-    __slots__ = ("layout", "loans", "state", "time_ms", "version")
-
-    def __init__(self, layout: Any, state: Any, version: int, time_ms: int | None) -> None:
-        self.layout = layout
-        self.state = state
-        self.version = version
-        self.time_ms = time_ms
-        self.loans: dict[bytes, list[tuple[Any, Any, bytes]]] = {}
+    layout: Any
+    state: Any
+    version: int
+    time_ms: int | None
+    loans: dict[bytes, list[tuple[Any, Any, bytes]]] = {}
 
 
 running: Final[ContextVar[Frame]] = ContextVar("replog.service")

@@ -139,7 +139,7 @@ def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
     if isinstance(shape, shapes.Choice):
         by_encoding = {encode(value): value for value in shape.values}
         return lambda value: by_encoding[encode(value)]
-    if cls in (str, bytes, int, UUID, datetime, date, timedelta):
+    if cls in (str, bytes, int, UUID, datetime, date, timedelta, type(None)):
         return lambda value: value
     if not issubclass(cls, tuple):
         raise TypeError(f"{where} has the unsupported type {shape.name}; use {_SUPPORTED}")

@@ -87,6 +87,7 @@ class Layout:
         """Each invariant's name and function, and its part if it belongs to one."""
         self._collect(cls, None, _resolver)
         self._by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
+        self.unindexed = {name for name, indexes in self._by_table.items() if not indexes}
         for name, table in self.tables.items():
             if previous is not None and previous.tables.get(name, table) is not table:
                 table._inherit_migrations(previous.tables[name])
@@ -208,7 +209,7 @@ class Layout:
         indexes = self._by_table.get(table.name)
         if indexes is None:
             raise RuntimeError(f"the table {table.name} does not belong to {self.cls.__name__}")
-        return indexes and [index for index in indexes if index._since <= version]
+        return [index for index in indexes if index._since <= version]
 
     def is_converted(self, table: Table[Any, Any], old: int, new: int) -> bool:
         """Return whether the rows of ``table`` change between two versions."""

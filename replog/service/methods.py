@@ -19,11 +19,12 @@ from replog.errors import Rejected
 
 from . import rejections
 from .annotations import Resolver, packed_default
-from .shapes import STR, Items, Mismatch, Pairs, Shape, pack, unpack
+from .shapes import NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RESULT: Final = 0
 _REJECTION: Final = 1
+_NO_RESULT: Final = pack((_RESULT, None))
 MARKER_ATTRIBUTE: Final = "_replog_marker"
 
 
@@ -134,6 +135,9 @@ class Method:
         """Whether every argument can be passed by keyword, which avoids the slow ``Signature.bind``."""
         variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
         self.required = {one.name for one in every if one.default is Parameter.empty and one.kind not in variadic}
+        counts = range(len(self._positional) + 1) if self._is_simple else ()
+        self._counts = {count for count in counts if self.required.issubset(self._positional[:count])}
+        """The numbers of positional arguments that make a valid call by themselves."""
 
     @cached_property
     def parameters(self) -> dict[str, Shape]:
@@ -166,11 +170,12 @@ class Method:
         return pack((self.name, self.unstructure(self._bind(args, kwargs))))
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
-        given = dict(zip(self._positional, args, strict=False))
-        if kwargs:
-            given.update(kwargs)
+        given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost
+        if not kwargs and len(args) in self._counts:
+            return given
+        given.update(kwargs)
         is_complete = len(given) == len(args) + len(kwargs) and self.required <= given.keys()
-        if self._is_simple and is_complete and (not kwargs or kwargs.keys() <= self.parameters.keys()):
+        if self._is_simple and is_complete and kwargs.keys() <= self.parameters.keys():
             return given
         try:
             return self.signature.bind(*args, **kwargs).arguments
@@ -183,7 +188,7 @@ class Method:
         for name, shape in self.parameters.items():
             if name in given:
                 try:
-                    plain[name] = shape.unstructure(given[name])
+                    plain[name] = value if type(value := given[name]) is shape.plain_class else shape.unstructure(value)
                 except Mismatch as error:
                     raise error.of(f"{self._title}: {name}") from None
         return plain
@@ -198,6 +203,8 @@ class Method:
 
     def decode_reply(self, reply: bytes) -> Any:
         """Return the result in a reply, or raise the rejection in it."""
+        if reply == _NO_RESULT and self.result is NONE:
+            return None
         try:
             status, plain = unpack(reply)
             if status == _RESULT:
@@ -215,27 +222,30 @@ class Method:
 
     # --- the replica's side ---
 
-    def structure(self, plain: Mapping[str, Any]) -> dict[str, Any]:
-        """Convert the arguments of a request to values, by parameter name."""
-        parameters, given = self.parameters, {}
-        for name, value in plain.items():
+    def structure(self, given: dict[str, Any]) -> None:
+        """Replace the plain arguments of a request with their values."""
+        parameters = self.parameters
+        for name, value in given.items():
             if name not in parameters:
                 raise TypeError(f"{self._title} has no parameter {name:.60}")
-            try:
-                given[name] = parameters[name].structure(value)
-            except Mismatch as error:
-                raise error.of(f"{self._title}: {name}") from None
-        return given
+            if type(value) is not parameters[name].plain_class:
+                try:
+                    given[name] = parameters[name].structure(value)
+                except Mismatch as error:
+                    raise error.of(f"{self._title}: {name}") from None
 
-    def run(self, service: object, plain: Mapping[str, Any]) -> bytes:
+    def run(self, service: object, given: dict[str, Any]) -> bytes:
         """Call the method with the arguments of a request, and return the reply."""
-        owner, given = service if self.part is None else self.part, self.structure(plain)
+        self.structure(given)
+        owner = service if self.part is None else self.part
         if self._is_simple:
             result = self.function(owner, **given)
         else:
             bound = inspect.BoundArguments(self.signature, given)
             bound.apply_defaults()
             result = self.function(owner, *bound.args, **bound.kwargs)
+        if result is None and self.result is NONE:
+            return _NO_RESULT
         try:
             return pack((_RESULT, self.result.unstructure(result)))
         except Mismatch as error:

@@ -21,6 +21,7 @@ from . import shapes
 from .context import Frame
 from .layout import Layout
 from .shapes import Shape
+from .table import stored_prefix
 
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
@@ -111,7 +112,7 @@ def check(frame: Frame, layout: Layout, described: bytes) -> None:
     """Raise ``SchemaChanged`` unless the code reads the state as the code that ``described`` came from did."""
     schemas = msgspec.json.decode(described, type=dict[int, Schema])
     stored = schemas[max(version for version in schemas if version <= frame.version)]
-    problems = list(_differences(stored, _schema(frame.layout, frame.version), layout)) or list(_stale_indexes(frame))
+    problems = list(_differences(frame, stored, layout)) or list(_stale_indexes(frame))
     if problems:
         name, new = layout.cls.__name__, max(frame.version + 1, layout.version)
         raise SchemaChanged(
@@ -122,10 +123,12 @@ def check(frame: Frame, layout: Layout, described: bytes) -> None:
         )
 
 
-def _differences(stored: Schema, wanted: Schema, layout: Layout) -> Iterator[str]:
+def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[str]:
+    wanted = _schema(frame.layout, frame.version)
     for name, before in stored.items():
         if name not in wanted:
-            yield f"the table {name} was removed"
+            if any(frame.state.scan(stored_prefix(f"{name}/"))):  # an unused table can go, as in a rollback
+                yield f"the table {name} was removed"
             continue
         reported: list[str] = []
         for path, problem in _table_differences(before, wanted[name], layout):

@@ -173,15 +173,15 @@ class Service(Scheduling, StateMachine):
 
     def apply(self, state: Any, command: Command) -> bytes:
         """Run the command that the payload names. replog calls this; do not override it."""
-        frame = Frame(self._replog_layout.at(command.version), state, command.version, command.time_ms)
-        return _dispatch(self, frame, command.payload)
+        return _dispatch(self, state, command.payload, command.version, command.time_ms)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         """Run the query that the request names. replog calls this; do not override it."""
-        frame = _reading(self, view)
+        version = _active_version(self._replog_layout, view)
         if request[2:3] == b"?" and (decoded := decode_request(request)).method.startswith("?"):
-            return shell.answer(self._replog_layout, frame.version, decoded, functools.partial(_dispatch, self, frame))
-        return _dispatch(self, frame, request)
+            run_query = functools.partial(_dispatch, self, view, version=version, time_ms=None)
+            return shell.answer(self._replog_layout, version, decoded, run_query)
+        return _dispatch(self, view, request, version, None)
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
@@ -199,7 +199,7 @@ class Service(Scheduling, StateMachine):
     def violations(self, view: StateView) -> Iterable[str]:
         """Check the methods that are marked with ``invariant``, and return a message for each violation."""
         with _entered(_reading(self, view)) as frame:
-            service = _instance(self, frame)
+            service = _instance(self, frame.layout)
             return [
                 message
                 for name, check, part in frame.layout.invariants
@@ -217,34 +217,39 @@ def _compile(layout: Layout) -> None:
     schema.check_steps(layout)
 
 
-def _reading(service: Service, view: Any) -> Frame:
-    layout = service._replog_layout
-    version = layout.version if layout.oldest == layout.version else max(layout.oldest, view.versions.machine)
-    return Frame(layout.at(version), view, version, None)
+def _active_version(layout: Layout, view: Any) -> int:
+    return layout.version if layout.oldest == layout.version else max(layout.oldest, int(view.versions.machine))
 
 
-def _instance(service: Service, frame: Frame) -> object:
+def _reading(service: Service, view: StateView) -> Frame:
+    version = _active_version(service._replog_layout, view)
+    return Frame(service._replog_layout.at(version), view, version, None)
+
+
+def _instance(service: Service, layout: Layout) -> Any:
     """Return the object whose methods run. Instances have no state, so a new one of a previous class will do."""
-    return service if frame.layout is service._replog_layout else object.__new__(frame.layout.cls)
+    return service if layout is service._replog_layout else object.__new__(layout.cls)
 
 
-def _dispatch(service: Service, frame: Frame, data: bytes) -> bytes:
-    """Run a command or query, and return its result or rejection as a reply."""
-    request = decode_request(data)
-    method = service._replog_layout.method(request.method, frame.version)
-    if method.is_command and frame.time_ms is None:
-        raise TypeError(f"{method.name} is a command, and cannot run as a query")
+def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: int | None) -> bytes:
+    """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
+    request, layout = decode_request(data), service._replog_layout
+    if version != layout.version or (method := layout.methods.get(request.method)) is None:
+        method, layout = layout.method(request.method, version), layout.at(version)
+        service = _instance(service, layout)
     if not method.is_command:
-        frame.time_ms = None
-    token = running.set(frame)
+        time_ms = None
+    elif time_ms is None:
+        raise TypeError(f"{method.name} is a command, and cannot run as a query")
+    token = running.set(frame := Frame(layout, state, version, time_ms))
     try:
-        reply = method.run(_instance(service, frame), request.arguments)
+        reply = method.run(service, request.arguments)
         if frame.loans:
             check_loans(frame)
         return reply
     except Rejected as rejection:
         if method.is_command:
-            frame.state.discard_writes()
+            state.discard_writes()
         return encode_rejection(rejection)
     finally:
         running.reset(token)

@@ -61,11 +61,13 @@ class Shape:
         name: The annotation as text, for messages. It also tags the members of a union.
         classes: The classes of the values, by which a union picks a member.
         parts: The shapes of nested values.
+        plain_class: A class whose instances need no conversion, or None. Hot paths test it to avoid a call.
     """
 
     name: str
     classes: tuple[type, ...] = ()
     parts: Sequence[Shape] = ()
+    plain_class: type | None = None
 
     def unstructure(self, value: Any) -> Any:
         """Convert a value to plain data. Raise ``Mismatch`` if it has the wrong type."""
@@ -87,12 +89,12 @@ class Exact(Shape):
     """A type that is plain data itself: ``None``, ``bool``, ``str`` or ``bytes``."""
 
     def __init__(self, cls: type) -> None:
-        self.name, self.classes, self._class = "None" if cls is type(None) else cls.__name__, (cls,), cls
+        self.name, self.classes, self.plain_class = "None" if cls is type(None) else cls.__name__, (cls,), cls
 
     def unstructure(self, value: Any, _type: object = None) -> Any:
-        if type(value) is self._class:
+        if type(value) is self.plain_class:
             return value
-        if self._class is str and isinstance(value, str):  # such as a StrEnum
+        if self.plain_class is str and isinstance(value, str):  # such as a StrEnum
             return str.__str__(value)
         raise Mismatch(self.name, value)
 
@@ -301,6 +303,7 @@ class Nullable(Shape):
 
     def __init__(self, inner: Shape) -> None:
         self.name, self.parts, self._inner = f"{inner.name} | None", (inner,), inner
+        self.plain_class = inner.plain_class
 
     def unstructure(self, value: Any) -> Any:
         return None if value is None else self._inner.unstructure(value)

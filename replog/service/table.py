@@ -156,10 +156,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     # --- encoding ---
 
     def _stored_key(self, key: object) -> bytes:
-        try:
-            self._codec.key.unstructure(key)
-        except Mismatch as error:
-            raise error.of(f"a key of the table {self.name}") from None
+        if type(key) is not (shape := self._codec.key).plain_class:
+            try:
+                shape.unstructure(key)
+            except Mismatch as error:
+                raise error.of(f"a key of the table {self.name}") from None
         return self._prefix + keys.encode(key)
 
     def _key_of(self, stored_key: bytes) -> K:
@@ -172,11 +173,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     def _encode_row(self, row: Any, version: int) -> bytes:
         shape = self._codec.row
         try:
-            for migration in reversed(self._migrations):
+            for migration in self._migrations and reversed(self._migrations):
                 if migration.to > version and migration.down is not None:
                     shape.unstructure(row)
                     row, shape = migration.down(row), self._codec.old_rows[migration.to]
-            return pack((version, shape.unstructure(row)))
+            return pack((version, row if type(row) is shape.plain_class else shape.unstructure(row)))
         except Mismatch as error:
             raise error.of(f"{self.name}[...]") from None
 
@@ -242,19 +243,24 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""
         if frame.time_ms is None:
             raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
-        state, writes = frame.state, [(stored_key, data)]
-        if indexes := frame.layout.indexes_of(self, frame.version):
-            # Index the rows as they will be read back, so that a later write finds the entries again.
-            old, new = ([] if one is None else [self._decode_row(one)] for one in (state.get(stored_key), data))
-            for index in indexes:
-                writes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
-        for key, value in writes:
-            if value is None:
-                state.delete(key)
+        changes = () if self.name in frame.layout.unindexed else self._index_changes(frame, stored_key, data)
+        if data is None:
+            frame.state.delete(stored_key)
+        else:
+            frame.state.put(stored_key, data)
+        for entry, key in changes:
+            if key is None:
+                frame.state.delete(entry)
             else:
-                state.put(key, value)
+                frame.state.put(entry, key)
         if frame.loans:
             frame.loans.pop(stored_key, None)
+
+    def _index_changes(self, frame: Frame, stored_key: bytes, data: bytes | None) -> list[tuple[bytes, bytes | None]]:
+        # Index the rows as they will be read back, so that a later write finds the entries again.
+        old, new = ([] if one is None else [self._decode_row(one)] for one in (frame.state.get(stored_key), data))
+        key, indexes = stored_key[len(self._prefix) :], frame.layout.indexes_of(self, frame.version)
+        return [change for index in indexes for change in index._changes(frame, key, old, new)]
 
     def __iter__(self) -> Iterator[K]:
         return (self._key_of(stored_key) for stored_key, _ in current_frame("a table").state.scan(self._prefix))

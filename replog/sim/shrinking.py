@@ -95,7 +95,7 @@ class Replay(StateMachine):
         try:
             request = decode_request(step)
             method = self._service._replog_layout.methods[request.method]
-            given = method.structure(request.arguments)
+            method.structure(given := request.arguments)
         except (ValueError, TypeError, KeyError):
             return f"sandbox.submit({step!r})"
         arguments = [f"{name}={_literal(given[name])}" for name in method.signature.parameters if name in given]

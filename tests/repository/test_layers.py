@@ -23,7 +23,7 @@ LAYERS = (
     ("backup", "config", "joining", "sim"),
     ("embedding",),
     ("blocking",),
-    ("local_cluster",),
+    ("local_cluster", "recipes"),
     ("cli", "pytest_plugin"),
     ("__main__",),
 )
@@ -53,7 +53,7 @@ INNER_LAYERS = {
 PUBLIC = {
     "replog", "replog.blocking", "replog.cli_kit", "replog.client", "replog.config", "replog.errors",
     "replog.local_cluster", "replog.ports", "replog.command_start", "replog.sim", "replog.state_machine",
-    "replog.testing",
+    "replog.recipes", "replog.testing",
 }  # fmt: skip
 """The modules that a program built on the library may import."""
 

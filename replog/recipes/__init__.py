@@ -1,0 +1,37 @@
+"""Ready-made parts for services: a key-value store, leased locks with election, and a work queue.
+
+A service includes a part as a class attribute, so the part changes atomically with the service's own tables. Their
+tables and commands are stored formats: no release may change them.
+"""
+
+from replog.service.service import Service
+
+from .kv import KV, Entry, RevisionMismatch
+from .leases import LeaseLost
+from .locks import Holder, Lease, Locks
+from .queue import Delivery, Job, Queue
+
+__all__ = [
+    "KV",
+    "Delivery",
+    "Entry",
+    "Holder",
+    "Job",
+    "Lease",
+    "LeaseLost",
+    "Locks",
+    "Queue",
+    "RevisionMismatch",
+    "Store",
+]
+
+
+class Store(Service):
+    """All three recipes, to try a cluster without writing code: ``replog dev --state-machine replog.recipes:Store``.
+
+    Values and jobs can be scalars, or built-in containers of them.
+    """
+
+    kv = KV()
+    locks = Locks()
+    queue = Queue()

@@ -1,0 +1,62 @@
+"""A program on typed services. mypy and pyright must reject exactly the lines that end in ``# mistake``."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import assert_type
+
+import replog
+import replog.blocking
+from replog.recipes import KV, Job, Locks, Queue, Store
+from replog.testing import Sandbox
+from tests.unit.service.flags import Flag, Flags
+
+
+class App(Flags, version=2):
+    kv = KV[int]()
+    locks = Locks()
+    mail = Queue[Flag]()
+    sizes = replog.Table[str, float]()
+    sizes.migrate(to=2, old=int, up=float, down=round)
+
+    @replog.command(since=2)
+    def send(self, name: str) -> int:
+        self.after(timedelta(hours=1), self.expire, name)
+        self.after(timedelta(hours=1), self.expire, 5)  # mistake
+        self.flags[name] = "on"  # mistake
+        self.by_value.find(5)  # mistake
+        self.mail.push(name)  # mistake
+        return self.mail.push(self.flags[name])
+
+
+async def use(client: replog.Client) -> None:
+    assert_type(await client.call(Flags.set, "dark", "on", expect=0), Flag)
+    assert_type(await client.with_options(timeout=1, consistency="stale").call(Flags.get, "dark"), Flag | None)
+    assert_type(await client.call(App.send, "dark"), int)
+    assert_type(await client.call(App.kv.get, "size"), int | None)
+    assert_type(await client.call(App.mail.take), Job[Flag] | None)
+    await client.call(Store.kv.put, "size", [1])
+    await client.call(Flags.set, "dark", 1)  # mistake
+    await client.call(Flags.set, "dark")  # mistake
+    await client.call(Flags.set, "dark", "on", expected=0)  # mistake
+    await client.call(Flags.unset, "dark")  # mistake
+    await client.call(App.kv.put, "size", "large")  # mistake
+    await client.call(App.kv.get)  # mistake
+    name: str = await client.call(Flags.get, "dark")  # mistake
+    async for batch in client.watch(Flags.flags):
+        assert_type(batch.changes[0].key, str)
+        assert_type(batch.changes[0].value, Flag | None)
+    async for sizes in client.watch(App.kv):
+        assert_type(sizes.changes[0].value, int | None)
+    async with App.locks.hold(client, name) as lease:
+        assert_type(lease.token, int)
+    async for job in App.mail.jobs(client):
+        async with job:
+            assert_type(job.value, Flag)
+
+
+def use_blocking(client: replog.blocking.Client, sandbox: Sandbox) -> None:
+    assert_type(client.call(Flags.having, "on"), list[str])
+    assert_type(sandbox.call(Flags.set, "dark", "on", ttl=timedelta(hours=1)), Flag)
+    client.call(Flags.having, None)  # mistake
+    sandbox.call(Flags.set, "dark", "on", ttl=3600)  # mistake

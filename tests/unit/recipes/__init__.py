@@ -1,0 +1,1 @@
+"""The recipes: key-value store, locks and queue."""

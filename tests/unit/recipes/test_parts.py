@@ -1,0 +1,145 @@
+"""The commands of the recipes, in a sandbox."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+import replog
+from replog.recipes import KV, Holder, LeaseLost, Locks, Queue, RevisionMismatch, Store
+from replog.testing import Sandbox
+
+SECOND = timedelta(seconds=1)
+
+
+class App(replog.Service):
+    kv = KV[int]()
+    locks = Locks()
+    mail = Queue[str](lease=10 * SECOND, attempts_max=4, backoff=SECOND, backoff_max=3 * SECOND)
+
+    @replog.command
+    def order(self, token: int) -> None:
+        self.mail.push("receipt")
+        self.kv.put("orders", 1)
+        self.locks.check("orders", token)
+
+
+@pytest.fixture
+def app() -> Sandbox:
+    return Sandbox(App())
+
+
+def test_a_revision_is_not_reused_after_a_delete(app: Sandbox) -> None:
+    first = app.call(App.kv.put, "a", 1, expect=0)
+    assert [app.call(App.kv.delete, "a"), app.call(App.kv.delete, "a")] == [True, False]
+    second = app.call(App.kv.put, "a", 2)
+    with pytest.raises(RevisionMismatch) as raised:
+        app.call(App.kv.put, "a", 3, expect=first)
+    assert (raised.value.args, app.call(App.kv.get, "a")) == ((second,), 2)
+
+
+def test_compare_and_set(app: Sandbox) -> None:
+    attempts = [(1, 5), (None, 1), (None, 2), (1, 3)]
+    assert [app.call(App.kv.compare_and_set, "a", *attempt) for attempt in attempts] == [False, True, False, True]
+    assert app.call(App.kv.get, "a") == 3
+
+
+def test_a_key_expires_unless_it_is_written_again(app: Sandbox) -> None:
+    for key in ("gone", "kept", "extended"):
+        app.call(App.kv.put, key, 1, ttl=SECOND)
+    app.call(App.kv.put, "kept", 2)
+    app.call(App.kv.put, "extended", 3, ttl=2 * SECOND)
+    app.advance(SECOND)
+    assert app.call(App.kv.scan) == {"extended": 3, "kept": 2}
+    with pytest.raises(replog.Rejected, match="ttl must be positive"):
+        app.call(App.kv.put, "a", 1, ttl=-SECOND)
+
+
+def test_a_scan_has_pages(app: Sandbox) -> None:
+    for key in ("a", "b/1", "b/10", "b/2", "c"):
+        app.call(App.kv.put, key, 0)
+    assert list(app.call(App.kv.scan, "b/", limit=2)) == ["b/1", "b/10"]
+    assert list(app.call(App.kv.scan, "b/", after="b/1")) == ["b/10", "b/2"]
+
+
+def test_the_store_takes_built_in_values() -> None:
+    store, value = Sandbox(Store()), {"sizes": [1, 2.5], "id": b"\xff"}
+    store.call(Store.kv.put, "a", value)
+    assert store.call(Store.kv.get, "a") == value
+
+
+def test_a_lock_goes_to_the_waiters_in_order_with_rising_tokens(app: Sandbox) -> None:
+    assert app.call(App.locks.acquire, "door", "z") == 1
+    assert app.call(App.locks.acquire, "door", "impatient") is None
+    for owner in ("y", "gone", "x", "y"):
+        assert app.call(App.locks.acquire, "door", owner, wait=True) is None
+    assert [waiter.owner for waiter in app.call(App.locks.waiters, "door")] == ["y", "gone", "x"]
+    holders = []
+    for owner in ("gone", "z", "y", "x"):
+        assert app.call(App.locks.release, "door", owner)
+        holders.append(app.call(App.locks.holder, "door"))
+    assert holders == [Holder("z", 1), Holder("y", 2), Holder("x", 4), None]
+    assert app.call(App.locks.acquire, "door", "z") == 5
+
+
+def test_holders_and_waiters_expire_unless_they_renew(app: Sandbox) -> None:
+    for owner, seconds in (("holder", 2), ("crashed", 2), ("patient", 9)):
+        app.call(App.locks.acquire, "door", owner, seconds * SECOND, wait=True)
+    app.advance(SECOND)
+    assert app.call(App.locks.renew, "door", 1, 2 * SECOND)
+    app.advance(SECOND)
+    assert app.call(App.locks.holder, "door") == Holder("holder", 1)
+    app.advance(SECOND)
+    assert app.call(App.locks.holder, "door") == Holder("patient", 3)
+    assert not app.call(App.locks.renew, "door", 1)
+
+
+def test_a_fenced_command_changes_all_parts_or_none(app: Sandbox) -> None:
+    with pytest.raises(LeaseLost):
+        app.call(App.order, 1)
+    assert (app.call(App.mail.take), app.call(App.kv.get, "orders")) == (None, None)
+    app.call(App.order, app.call(App.locks.acquire, "orders", "me") or 0)
+    assert (app.call(App.mail.counts)["ready"], app.call(App.kv.get, "orders")) == (1, 1)
+
+
+def take(app: Sandbox) -> tuple[int, int] | None:
+    job = app.call(App.mail.take)
+    return job and (job.id, job.attempt)
+
+
+def test_jobs_are_taken_oldest_first_and_once(app: Sandbox) -> None:
+    assert [app.call(App.mail.push, "a", delay) for delay in (SECOND, None, None)] == [1, 2, 3]
+    assert [take(app), take(app), take(app)] == [(2, 1), (3, 1), None]
+    app.advance(SECOND)
+    assert app.call(App.mail.ack, 2, 1)
+    assert app.call(App.mail.release, 3, 1)
+    assert [take(app), take(app)] == [(1, 1), (3, 2)]
+    assert app.call(App.mail.counts) == {"delayed": 0, "ready": 0, "taken": 2, "dead": 0}
+
+
+def test_an_expired_lease_fences_its_worker(app: Sandbox) -> None:
+    app.call(App.mail.push, "a")
+    take(app)
+    app.advance(9 * SECOND)
+    assert app.call(App.mail.extend, 1, 1)
+    app.advance(9 * SECOND)
+    assert take(app) is None
+    app.advance(SECOND)
+    assert take(app) == (1, 2)
+    assert not any(app.call(late, 1, 1) for late in (App.mail.ack, App.mail.extend, App.mail.release))
+
+
+def test_retries_back_off_and_end_in_the_dead_letter_list(app: Sandbox) -> None:
+    app.call(App.mail.push, "a")
+    for attempt, backoff_s in enumerate((1, 2, 3, 3600), 1):
+        assert take(app) == (1, attempt)
+        app.call(App.mail.fail, 1, attempt, "no route")
+        app.advance(backoff_s * SECOND - timedelta(milliseconds=1))
+        assert take(app) is None
+        app.advance(timedelta(milliseconds=1))
+    assert [(job.value, job.error) for job in app.call(App.mail.dead)] == [("a", "no route")]
+    assert app.call(App.mail.requeue, 1)
+    assert take(app) == (1, 5)
+    assert app.call(App.mail.discard, 1)
+    assert not any(app.call(App.mail.counts).values())

@@ -23,6 +23,7 @@ COMMANDS = (
     (_LOAD, "latency", "latency:latency", "Measure command latency at fixed arrival rates."),
     (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
+    (_LOAD, "services", "services:services", "Measure typed calls against bytes, and as tables grow."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
     (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
     (_FAULTS, "steady", "soak:steady", "Run a one-hour soak test that kills a node every minute."),

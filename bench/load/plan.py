@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import attrs
 from attrs.validators import ge, gt, in_
 
-WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed")
+WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed_put", "typed_rows")
 """The operation types of replog's load generator. The generators for other systems support only ``put``."""
 
 

@@ -8,6 +8,7 @@ import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING
 
 import replog
 from shop_sm.commands import AdjustStock, PlaceOrder, PutProduct, RegisterCustomer, Wanted, encode_command
@@ -15,6 +16,9 @@ from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
 
 from .plan import LoadPlan
 from .put_machine import encode_put
+
+if TYPE_CHECKING:
+    from .typed_machine import TypedMachine
 
 Call = Callable[[], Awaitable[object]]
 """A function that starts one operation and returns a new awaitable on each call."""
@@ -32,12 +36,19 @@ _ONE_WRITE_IN = 10
 
 def state_machine_for(work: str) -> str:
     """Return the ``module:Class`` of the state machine that the workload needs."""
+    if work.startswith("typed_"):
+        return "bench.load.typed_machine:TypedMachine"
     return "shop_sm:Shop" if work == "order" else "bench.load.put_machine:PutMachine"
 
 
 async def prepare(client: replog.Client, plan: LoadPlan) -> None:
     """Store the workload's initial data: the keys to read, or the shop's products, stock and customers."""
-    if plan.work in ("put", "submit_many"):
+    if plan.work in ("put", "submit_many", "typed_put"):
+        return
+    if plan.work == "typed_rows":
+        fill = client.with_options(timeout=60.0).call
+        for start in range(0, plan.keys, _CHUNK):
+            await fill(_typed_machine().fill, start, min(start + _CHUNK, plan.keys), b"v" * plan.value_bytes)
         return
     payloads = iter(_shop() if plan.work == "order" else _puts(plan))
     while chunk := list(itertools.islice(payloads, _CHUNK)):
@@ -87,6 +98,11 @@ def caller(client: replog.Client, plan: LoadPlan, number: int) -> Call:
             return _read(client, plan)
         case "mixed":
             return _mixed(client, plan, rng)
+        case "typed_put":
+            return _typed_put(client, plan)
+        case "typed_rows":
+            call, replace = client.with_options(timeout=plan.deadline_s).call, _typed_machine().replace
+            return lambda: call(replace, rng.randrange(plan.keys))
     raise ValueError(f"unknown workload type: {plan.work}")
 
 
@@ -102,6 +118,25 @@ def _drawn(plan: LoadPlan, of: Callable[[LoadPlan], list[bytes]]) -> Iterator[by
 def _put(client: replog.Client, plan: LoadPlan) -> Call:
     payloads, timeout = _drawn(plan, _puts), plan.deadline_s
     return lambda: client.submit(next(payloads), timeout=timeout)
+
+
+def _typed_machine() -> type[TypedMachine]:
+    """Import the service on first use, because ``bench against`` runs this module on releases without services."""
+    from .typed_machine import TypedMachine
+
+    return TypedMachine
+
+
+@functools.cache
+def _drawn_names(plan: LoadPlan) -> Iterator[str]:
+    return itertools.cycle([key.decode() for key in itertools.islice(_drawn(plan, _keys), _DRAWN)])
+
+
+def _typed_put(client: replog.Client, plan: LoadPlan) -> Call:
+    """Return a function that encodes and submits one put. The puts in bytes are encoded in advance."""
+    call, put = client.with_options(timeout=plan.deadline_s).call, _typed_machine().put
+    names, value = _drawn_names(plan), b"v" * plan.value_bytes
+    return lambda: call(put, next(names), value)
 
 
 def _submit_many(client: replog.Client, plan: LoadPlan, rng: random.Random) -> Call:

@@ -32,7 +32,15 @@ from replog.net.tls.credentials import FOLDER_FILES, check_key
 from replog.paxos.ballot import NODE_MAX
 from replog.storage.files.atomic import write_durably
 
-from .ca_directory import AUTHORITIES_FILE, AUTHORITY_DAYS, HOLDER_DAYS, KEY_FILE, holder_folders, holders
+from .ca_directory import (
+    AUTHORITIES_FILE,
+    AUTHORITY_DAYS,
+    AUTHORITY_NAME,
+    HOLDER_DAYS,
+    KEY_FILE,
+    holder_folders,
+    holders,
+)
 
 _NODE: Final = re.compile(r"n[1-9][0-9]*")
 _CLUSTER: Final = re.compile(r"replog://([^/]+)/ca")
@@ -64,7 +72,7 @@ class Authority:
                 f"the CA key {folder / KEY_FILE} matches no certificate in {AUTHORITIES_FILE}; restore the directory "
                 "from a copy."
             )
-        check_key(str(folder / KEY_FILE))
+        check_key(str(folder / KEY_FILE), is_of_ca=True)
         self._key, self._own = key, own[0]
 
     @classmethod
@@ -204,7 +212,7 @@ def _check_name(kind: str, name: str) -> None:
 
 
 def _authority_certificate(key: EllipticCurvePrivateKey, cluster: str, days: int) -> x509.Certificate:
-    subject = _named(f"replog authority of {datetime.now(UTC):%Y-%m-%d %H:%M:%S}")
+    subject = _named(f"{AUTHORITY_NAME} of {datetime.now(UTC):%Y-%m-%d %H:%M:%S}")
     uri = x509.UniformResourceIdentifier(f"replog://{quote(cluster, safe='')}/ca")
     usage = x509.KeyUsage(
         digital_signature=False,

@@ -11,20 +11,20 @@ DIR/              mode 0700; anyone who has it can impersonate any node or clien
 
 from __future__ import annotations
 
-import ssl
-from datetime import UTC, datetime
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import attrs
 
 from replog.errors import ConfigError
-from replog.net.tls.certificate import Certificate
-from replog.net.tls.channel import TlsChannel, TlsError
-from replog.net.tls.credentials import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key
+from replog.net.tls.certificate import Certificate, ChainLink
+from replog.net.tls.chain import Chain, chain_of
+from replog.net.tls.credentials import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key, links_in
 
 KEY_FILE: Final = "ca.key"
 AUTHORITIES_FILE: Final = FOLDER_FILES["ca"]
+AUTHORITY_NAME: Final = "replog authority"
 AUTHORITY_DAYS: Final = 3650
 HOLDER_DAYS: Final = 365
 
@@ -35,6 +35,12 @@ class IssuedCertificate:
 
     folder: Path
     certificate: Certificate
+    chain: Chain
+
+    @property
+    def is_from_replog(self) -> bool:
+        """Whether ``replog cert`` created the certificate's CA."""
+        return self.chain.links[-1].common_name.startswith(AUTHORITY_NAME)
 
 
 def holder_folders(folder: Path) -> list[Path]:
@@ -45,30 +51,23 @@ def holder_folders(folder: Path) -> list[Path]:
 
 def holders(folder: Path) -> list[IssuedCertificate]:
     """Load the node and client certificates in ``folder``, nodes first. Raises ``ConfigError`` if one is unreadable."""
-    found = [
-        IssuedCertificate(one, certificate_in(str(one / FOLDER_FILES["certificate"]))) for one in holder_folders(folder)
-    ]
+    found = map(_issued, holder_folders(folder))
     return sorted(found, key=lambda one: (one.certificate.principal.kind != "node", one.certificate.principal.name))
+
+
+def _issued(folder: Path) -> IssuedCertificate:
+    path = str(folder / FOLDER_FILES["certificate"])
+    trusted = []
+    with suppress(ConfigError):  # ``problem_of`` reports it
+        trusted = authorities_in(folder)
+    return IssuedCertificate(folder, certificate_in(path), chain_of(links_in(path), trusted))
 
 
 def problem_of(folder: Path) -> str:
     """Test a certificate directory with an in-memory TLS handshake. Return why it would be rejected, or ""."""
-    options = TlsOptions.in_folder(folder)
     try:
-        credentials = Credentials(options)
+        Credentials(TlsOptions.in_folder(folder)).self_test()
     except ConfigError as error:
-        return str(error)
-    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client_context.check_hostname, client_context.verify_mode = False, ssl.CERT_NONE
-    client_context.load_cert_chain(options.certificate, options.key)
-    holder = TlsChannel(client_context, is_server=False)
-    server = TlsChannel(credentials.context(is_server=True), is_server=True)
-    try:
-        while not server.advance_handshake():
-            holder.put(server.take())
-            holder.advance_handshake()
-            server.put(holder.take())
-    except TlsError as error:
         return str(error)
     return ""
 
@@ -77,18 +76,12 @@ def authority_problem(folder: Path) -> str:
     """Return an error text if other users can read the CA key in ``folder``, or ""."""
     try:
         if (folder / KEY_FILE).exists():
-            check_key(str(folder / KEY_FILE))
+            check_key(str(folder / KEY_FILE), is_of_ca=True)
     except ConfigError as error:
         return str(error)
     return ""
 
 
-def authorities_until(folder: Path) -> list[datetime]:
-    """Return the expiry time of each CA that ``folder`` trusts. Raises ``ConfigError``."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    try:
-        context.load_verify_locations(folder / AUTHORITIES_FILE)
-    except OSError as error:
-        raise ConfigError(f"cannot read certificates from {folder / AUTHORITIES_FILE}: {error.strerror}.") from error
-    ends = [ssl.cert_time_to_seconds(str(found["notAfter"])) for found in context.get_ca_certs()]
-    return [datetime.fromtimestamp(end, UTC) for end in ends]
+def authorities_in(folder: Path) -> list[ChainLink]:
+    """Return the CA certificates that ``folder`` trusts. Raises ``ConfigError``."""
+    return links_in(str(folder / AUTHORITIES_FILE))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from json import dumps
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -16,19 +16,21 @@ from replog.cli_kit.options import AsJson, Endpoints, WholeNumber
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError, ReplogError
 from replog.joining import load_authority_class
+from replog.net.tls.certificate import ChainLink
+from replog.net.tls.chain import WARNING_MAX, Chain
 from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
 from replog.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,
     IssuedCertificate,
-    authorities_until,
+    authorities_in,
     authority_problem,
     holders,
     problem_of,
 )
+from replog.wire.status import format_span
 
 Days = Annotated[WholeNumber, Parameter(name="--days", help="Validity period in days.")]
-RENEW_DAYS = 14
 
 
 def ca(
@@ -159,13 +161,11 @@ def check(
     directory: Path,
     /,
     *,
-    days: Annotated[
-        WholeNumber, Parameter(name="--days", help="Report certificates that expire in fewer days than this.")
-    ] = RENEW_DAYS,
+    days: WholeNumber | None = None,
     endpoints: Annotated[Endpoints, Parameter(env_var=(), show_default=False)] = (),
     json: AsJson = False,
 ) -> int:
-    """Check certificates, their private keys and the keys' file permissions.
+    """Check certificates, their chains, their private keys and the keys' file permissions.
 
     With --endpoints, also compare the certificates with the cluster's members. REPLOG_ENDPOINTS is ignored, so that
     valid certificates pass while the cluster is down. Exits with code 2 if there is a problem. This command does not
@@ -175,19 +175,43 @@ def check(
 
     Args:
         directory: The CA directory, or the certificate directory of one node or client.
+        days: Report certificates that expire in fewer days than this. The default is 14. For certificates from
+            another CA, it is a quarter of the lifetime if that is less.
     """
-    rows = [_Row(one, problem_of(one.folder)) for one in _load_holders(directory)]
-    rows = [
-        attrs.evolve(row, problem=f"{row.days_left} days left") if row.expires_within(days) else row for row in rows
+    found = _load_holders(directory)
+    if days is None and any(one.is_from_replog for one in found):  # an operator renews these by hand
+        days = WARNING_MAX.days
+    rows = [_Row(one, problem_of(one.folder) or _expiry_problem(one.chain, days)) for one in found]
+    remarks = [
+        f"a CA certificate has {_time_left(link)}"
+        for link in authorities_in(directory)
+        if any(_is_expiring(link, row.holder.chain, days) for row in rows)
     ]
-    ends = [_days_until(end) for end in authorities_until(directory)]
-    remarks = [f"a CA certificate has {left} days left" for left in ends if left < days]
     if problem := authority_problem(directory):
         remarks.append(problem)
     if endpoints:
         remarks += _compare_with_members(rows, endpoints, is_whole=len(rows) != 1 or rows[0].holder.folder != directory)
     _print(directory, rows, is_json=json, remarks=remarks)
     return ExitCode.USAGE if remarks or any(row.problem for row in rows) else ExitCode.OK
+
+
+def _expiry_problem(chain: Chain, days: int | None) -> str:
+    """Describe the certificate of ``chain`` that expires too soon, or return ""."""
+    link = chain.overdue(datetime.now(UTC)) if days is None else chain.first_to_expire
+    if link is None or not _is_expiring(link, chain, days):
+        return ""
+    return _time_left(link) if link == chain.links[0] else f"{chain.describe(link)} has {_time_left(link)}"
+
+
+def _is_expiring(link: ChainLink, chain: Chain, days: int | None) -> bool:
+    """Return whether ``link`` expires within ``days``, or by default, whether its renewal is overdue."""
+    return datetime.now(UTC) >= chain.overdue_from(link) if days is None else _days_until(link.valid_until) < days
+
+
+def _time_left(link: ChainLink) -> str:
+    left = link.valid_until - datetime.now(UTC)
+    is_short = timedelta(0) < left < timedelta(days=1)
+    return f"{format_span(left.total_seconds() * 1000)} left" if is_short else f"{left.days} days left"
 
 
 def _load_holders(directory: Path) -> list[IssuedCertificate]:
@@ -211,10 +235,7 @@ class _Row:
 
     @property
     def days_left(self) -> int:
-        return _days_until(self.holder.certificate.valid_until)
-
-    def expires_within(self, days: int) -> bool:
-        return not self.problem and self.days_left < days
+        return _days_until(self.holder.chain.valid_until)
 
     def fields(self) -> dict[str, Any]:
         certificate = self.holder.certificate
@@ -222,7 +243,7 @@ class _Row:
             "name": certificate.principal.name,
             "role": certificate.principal.kind,
             "cluster": certificate.cluster,
-            "valid_until": certificate.valid_until.isoformat(),
+            "valid_until": self.holder.chain.valid_until.isoformat(),
             "days_left": self.days_left,
             "problem": self.problem,
         }

@@ -138,6 +138,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
     yield from _about_members(config)
     yield from _about_sessions(config)
     yield from _about_access(config)
+    yield from _about_tls_files(config)
     yield from _about_names(config, unknown)
     yield from _about_variables()
     yield from _about_limits(config)
@@ -195,11 +196,11 @@ def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
 
 def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
     from replog.embedding import check_certificate
-    from replog.net.tls.credentials import credentials_of
+    from replog.net.tls.credentials import Credentials
     from replog.storage.datadir.layout import read_identity
 
     try:
-        credentials = credentials_of(config.tls)
+        credentials = None if config.tls.mode == "off" else Credentials(config.tls, is_of_node=True)
         identity = read_identity(config.data_dir)
         if identity:
             check_certificate(credentials, identity, config.data_dir)
@@ -207,6 +208,24 @@ def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
         yield str(error)
     except (OSError, StorageError):  # _about_directory has reported it
         return
+
+
+def _about_tls_files(config: ReplicaConfig) -> Iterator[str]:
+    """Warn of a certificate whose renewal is overdue, and of a private key that every user can read."""
+    from datetime import UTC, datetime
+
+    from replog.net.tls.credentials import credentials_of
+
+    try:
+        credentials = credentials_of(config.tls)
+    except ConfigError:  # _about_certificate has reported it
+        return
+    if credentials is None:
+        return
+    if link := credentials.chain.overdue(datetime.now(UTC)):
+        yield f"[tls] {credentials.chain.describe(link)} expires at {link.valid_until:%Y-%m-%d %H:%M} UTC; renew it."
+    if credentials.key_warning:
+        yield f"[tls] {credentials.key_warning}."
 
 
 def _about_exposure(own: str, config: ReplicaConfig) -> Iterator[str]:

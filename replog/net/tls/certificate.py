@@ -11,9 +11,10 @@ The identity is a URI in the subject alternative names. Common names and host na
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final, Literal
 from urllib.parse import quote, unquote
 
@@ -24,13 +25,18 @@ from replog.wire.principal import Principal
 _ALTERNATIVE_NAMES: Final = bytes.fromhex("551d11")
 _KEY_USAGES: Final = bytes.fromhex("551d25")
 _SERVES: Final = bytes.fromhex("2b06010505070301")
+_SUBJECT_KEY_ID: Final = bytes.fromhex("551d0e")
+_AUTHORITY_KEY_ID: Final = bytes.fromhex("551d23")
+_COMMON_NAME: Final = bytes.fromhex("550403")
+_KEY_ID_TAG: Final = 0x80
 _URI_TAG: Final = 0x86
 _EXTENSIONS_TAG: Final = 0xA3
 _ISSUER, _VALIDITY, _SUBJECT = 3, 4, 5
 """The indexes of these fields in a version 3 certificate, the only version that has extensions."""
 _VERSION_TAG: Final = 0xA0
 """The tag of the version field, which comes first. Version 1 certificates omit the field."""
-_TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
+_UTC_TIME_TAG: Final = 0x17
+_PEM: Final = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END ")
 _NAME: Final = r"[A-Za-z0-9._-]{1,64}"
 _IDENTITY: Final = re.compile(rf"replog://([^/?#]+)/(node|client)/({_NAME})")
 
@@ -42,7 +48,7 @@ class Certificate:
     Attributes:
         cluster: The cluster name in the identity URI, as given when the certificate authority (CA) was created.
         principal: The identity of the certificate's holder.
-        is_servers: Whether the extended key usage allows server authentication. True for nodes, false for clients.
+        is_servers: Whether the extended key usage allows server authentication, or is absent. A node needs that.
         valid_from: The start of the validity period, in UTC.
         valid_until: The end of the validity period, in UTC.
         issuer: The DER-encoded name of the CA that signed the certificate.
@@ -57,6 +63,41 @@ class Certificate:
 
     def __str__(self) -> str:
         return f"{self.principal} of {self.cluster}"
+
+
+Name = tuple[tuple[bytes, str], ...]
+"""A distinguished name: each attribute's object identifier, and its value with case and spacing folded."""
+
+
+@attrs.frozen(kw_only=True)
+class ChainLink:
+    """The fields that place any certificate, including a CA's, in a chain.
+
+    Attributes:
+        key_id, issuer_key_id: The identifiers of the certificate's key and of the issuer's key; empty if absent.
+    """
+
+    subject: Name
+    issuer: Name
+    common_name: str
+    key_id: bytes
+    issuer_key_id: bytes
+    valid_from: datetime
+    valid_until: datetime
+
+    @property
+    def lifetime(self) -> timedelta:
+        return self.valid_until - self.valid_from
+
+    def is_issued_by(self, other: ChainLink) -> bool:
+        """Return whether this certificate names ``other`` as its issuer. The signature is not checked."""
+        is_other_key = self.issuer_key_id and other.key_id and self.issuer_key_id != other.key_id
+        return self.issuer == other.subject and not is_other_key
+
+
+def certificates_of(pem: bytes) -> list[bytes]:
+    """Return the DER certificates in a PEM file, ignoring keys and other text. Raise ``ValueError`` if malformed."""
+    return [base64.b64decode(body) for body in _PEM.findall(pem)]
 
 
 def identity_uri(cluster: str, kind: Literal["node", "client"], name: str) -> str:
@@ -74,7 +115,7 @@ def read_certificate(der: bytes) -> Certificate:
         fields = _fields(der)
         valid_from, valid_until = (_time(*element) for element in _elements(fields[_VALIDITY][1]))
         extensions = dict(_extensions(dict(fields).get(_EXTENSIONS_TAG, b"")))
-        names = [name.decode("ascii") for tag, name in _sequence(extensions, _ALTERNATIVE_NAMES) if tag == _URI_TAG]
+        names = {name.decode("latin-1") for tag, name in _sequence(extensions, _ALTERNATIVE_NAMES) if tag == _URI_TAG}
         usages = [usage for _, usage in _sequence(extensions, _KEY_USAGES)]
     except (IndexError, StopIteration, ValueError) as error:
         raise ValueError("the data is not an X.509 version 3 certificate") from error
@@ -82,33 +123,55 @@ def read_certificate(der: bytes) -> Certificate:
     if len(found) != 1:
         raise ValueError(
             f"the certificate names {len(found) or 'no'} {'identities' if found else 'identity'} among its "
-            "alternative names; it must have exactly one, like replog://CLUSTER/node/n1 (create certificates with "
-            "`replog cert`)"
+            "alternative names; it must have exactly one, like replog://CLUSTER/node/n1 (add that URI to the "
+            "request to your CA, or create certificates with `replog cert`)"
         )
     cluster, kind, name = found[0].groups()
     return Certificate(
         cluster=unquote(cluster),
         principal=Principal("node" if kind == "node" else "client", name),
-        is_servers=_SERVES in usages,
+        is_servers=_SERVES in usages or _KEY_USAGES not in extensions,
         valid_from=valid_from,
         valid_until=valid_until,
         issuer=fields[_ISSUER][1],
     )
 
 
-def ca_expiry(der: bytes, name: bytes) -> datetime | None:
-    """Return the expiry time of a CA certificate, or None if its subject is not ``name`` or it cannot be parsed."""
+def read_link(der: bytes) -> ChainLink:
+    """Parse the names and validity of a DER certificate of any version. Raise ``ValueError`` if it is malformed."""
     try:
         fields = _fields(der)
         missing = fields[0][0] != _VERSION_TAG
-        _, until = _elements(fields[_VALIDITY - missing][1])
-        return _time(*until) if fields[_SUBJECT - missing][1] == name else None
-    except (IndexError, StopIteration, ValueError):
-        return None
+        valid_from, valid_until = (_time(*element) for element in _elements(fields[_VALIDITY - missing][1]))
+        extensions = dict(_extensions(dict(fields).get(_EXTENSIONS_TAG, b"")))
+        subject, issuer = (list(_attributes(fields[index - missing][1])) for index in (_SUBJECT, _ISSUER))
+        return ChainLink(
+            subject=_folded(subject),
+            issuer=_folded(issuer),
+            common_name=dict(subject).get(_COMMON_NAME, ""),
+            key_id=b"".join(value for _, value in _elements(extensions.get(_SUBJECT_KEY_ID, b""))),
+            issuer_key_id=dict(_sequence(extensions, _AUTHORITY_KEY_ID)).get(_KEY_ID_TAG, b""),
+            valid_from=valid_from,
+            valid_until=valid_until,
+        )
+    except (IndexError, StopIteration, ValueError) as error:
+        raise ValueError("the data is not an X.509 certificate") from error
+
+
+def _attributes(name: bytes) -> Iterator[tuple[bytes, str]]:
+    """Yield the object identifier and the text of each attribute of a distinguished name."""
+    for _, part in _elements(name):
+        for _, attribute in _elements(part):
+            (_, identifier), (_, value) = _elements(attribute)
+            yield identifier, value.decode(errors="replace")
+
+
+def _folded(attributes: list[tuple[bytes, str]]) -> Name:
+    return tuple((identifier, " ".join(text.lower().split())) for identifier, text in attributes)
 
 
 def _fields(der: bytes) -> list[tuple[int, bytes]]:
-    ((_, whole),) = _elements(der)
+    _, whole = next(_elements(der))  # OpenSSL's trust settings may follow the certificate
     return list(_elements(next(_elements(whole))[1]))
 
 
@@ -141,4 +204,6 @@ def _sequence(extensions: dict[bytes, bytes], identifier: bytes) -> Iterator[tup
 
 
 def _time(tag: int, text: bytes) -> datetime:
-    return datetime.strptime(text.decode("ascii"), _TIMES.get(tag, "")).replace(tzinfo=UTC)
+    if tag == _UTC_TIME_TAG:  # RFC 5280, section 4.1.2.5.1
+        text = (b"19" if text[:2] >= b"50" else b"20") + text
+    return datetime.strptime(text.decode("ascii"), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)

@@ -3,13 +3,16 @@
 Every node and client presents a certificate from the cluster's certificate authority (CA). The identity comes from the
 certificate's URI (see ``certificate``). Host names are not checked, so a node can change its address.
 
-A reload replaces all three files together or none of them. Key material never appears in logs or errors.
+A reload replaces all three files together or none of them. A node tests its files in a handshake with itself before it
+uses them. Key material never appears in logs or errors.
 """
 
 from __future__ import annotations
 
 import os
 import ssl
+import stat
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
@@ -19,15 +22,18 @@ import attrs
 from replog.errors import ConfigError
 from replog.wire.principal import Principal
 
-from .certificate import Certificate, ca_expiry, read_certificate
+from .certificate import Certificate, ChainLink, certificates_of, read_certificate, read_link
+from .chain import Chain, chain_of, lacks_a_root
 from .channel import TlsError
 from .handshake_scheduler import HandshakeScheduler
+from .self_test import rejection
 
 MODES: Final = ("off", "accept-both", "required")
 FOLDER_FILES: Final = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
 """The file names in a TLS directory. They match the names that Kubernetes and cert-manager use."""
 FOLDER_VARIABLE: Final = "REPLOG_TLS"
 """The environment variable that names the TLS directory for clients without explicit TLS options."""
+_RESTRICT_MOUNT: Final = "mount it with mode 0440 (in Kubernetes: defaultMode and fsGroup)"
 
 
 class OutOfTime(ConfigError):
@@ -75,9 +81,13 @@ class TlsOptions:
     certificate: str = attrs.field(default="", converter=_as_text, validator=_text)
     """The path of this end's certificate, followed by any intermediate certificates."""
     key: str = attrs.field(default="", converter=_as_text, validator=_text)
-    """The path of the unencrypted private key. Only the file's owner may have access to it."""
+    """The path of the unencrypted private key. Only its owner and group may read it, unless it is on a read-only
+    mount, as a container's secret is.
+    """
     ca: str = attrs.field(default="", converter=_as_text, validator=_text)
-    """The path of the trusted CA certificates. During a CA rotation, the file holds both the old and the new one."""
+    """The path of the trusted CA certificates: roots or intermediates. During a CA rotation, the file holds both the
+    old and the new one.
+    """
     mode: str = attrs.field(validator=_mode)
     """``required``, ``off``, or ``accept-both`` while migrating a cluster to or from TLS. The default is ``required``
     if the files are given, and ``off`` otherwise.
@@ -110,13 +120,10 @@ class _Files:
     own: Certificate
     serving: ssl.SSLContext
     dialling: ssl.SSLContext
+    testing: ssl.SSLContext
+    """The client end of the self-test. A client's does not verify the server end, which has the same certificate."""
     authorities: bytes
-
-    @property
-    def valid_until(self) -> datetime:
-        """The expiry time of the certificate or its issuing CA, whichever is earlier. Intermediates are ignored."""
-        ends = [ca_expiry(der, self.own.issuer) for der in self.serving.get_ca_certs(binary_form=True)]
-        return min(self.own.valid_until, max(filter(None, ends), default=self.own.valid_until))
+    chain: Chain
 
 
 def credentials_of(tls: TlsChoice | Credentials) -> Credentials | None:
@@ -152,8 +159,9 @@ class Credentials:
     """The TLS contexts of one node or client, shared by all of its links.
 
     Args:
-        is_of_node: Whether reloaded files must have the same identity and cluster. A client's may change, for example
-            when it moves to a restored cluster.
+        is_of_node: Whether the files must pass ``self_test``, and keep their identity and cluster in a reload. A
+            client's identity may change, for example when it moves to a restored cluster. A client's certificate may
+            also come from a CA that only the nodes trust.
 
     Raises:
         ConfigError: A file is unreadable or malformed, or does not match the other files.
@@ -166,6 +174,8 @@ class Credentials:
         """Fingerprints of the files' metadata at the last check (``seen``) and at the last successful load."""
         try:
             self._files = self._read()
+            if is_of_node:
+                self.self_test()
         except ConfigError as error:  # another process may be replacing the files one by one
             raise error.passing() from error.__cause__
         self.handshakes = HandshakeScheduler()
@@ -178,7 +188,21 @@ class Credentials:
     @property
     def valid_until(self) -> datetime:
         """The time after which other ends reject this end's certificate."""
-        return self._files.valid_until
+        return self._files.chain.valid_until
+
+    @property
+    def chain(self) -> Chain:
+        """This end's certificate and those of its issuers."""
+        return self._files.chain
+
+    @property
+    def key_warning(self) -> str:
+        """A warning if every user can read the private key, or "". Only a read-only mount may have such a key."""
+        path = self._options.key
+        with suppress(OSError):
+            if os.stat(path).st_mode & stat.S_IROTH:
+                return f"every user can read the private key {path}; {_RESTRICT_MOUNT}"
+        return ""
 
     @property
     def is_required(self) -> bool:
@@ -188,12 +212,22 @@ class Credentials:
         """Return the current SSL context for a new connection."""
         return self._files.serving if is_server else self._files.dialling
 
+    def self_test(self) -> None:
+        """Raise ``ConfigError`` if an end with the same CA file would reject this end's certificate."""
+        self._test(self._files)
+
+    def _test(self, files: _Files) -> None:
+        """Run a handshake in memory: with a node's certificate in both roles, and with a client's in that role."""
+        if why := rejection(files.testing, files.serving):
+            raise ConfigError(f"[tls] the certificate {self._options.certificate} cannot be used: {why}.")
+
     def reload(self) -> Literal["same", "renewed", "other authorities"]:
         """Reload the files if they have changed, and return the kind of change.
 
         Raises:
-            ConfigError: The files are unusable or have another identity. The previous credentials stay in use. The same
-                files may load later, once the certificate becomes valid or a file descriptor is available.
+            ConfigError: The files are unusable, fail the self-test or have another identity. The previous credentials
+                stay in use. The same files may load later, once the certificate becomes valid or a file descriptor is
+                available.
         """
         self.seen = self._stat_files()
         if self.seen == self._used:
@@ -201,6 +235,8 @@ class Credentials:
         files = self._read()
         if self._is_of_node:
             self._check_holder(files.own)
+        if self._is_of_node or not rejection(self._files.testing, self._files.serving):  # never give up working files
+            self._test(files)
         before, self._files = self._files, files
         self._used = self.seen
         return "renewed" if self._files.authorities == before.authorities else "other authorities"
@@ -257,21 +293,44 @@ class Credentials:
             raise OutOfTime(
                 f"[tls] the certificate {options.certificate} is valid from {own.valid_from:%Y-%m-%d %H:%M} to "
                 f"{own.valid_until:%Y-%m-%d %H:%M} UTC, and now it is {now:%Y-%m-%d %H:%M}: renew it (`replog cert "
-                "renew`), or correct the clock."
+                "renew`) or have your CA renew it, or correct the clock."
             )
-        serving, dialling = (_context(options, authorities, is_server=is_server) for is_server in (True, False))
-        return _Files(own=own, serving=serving, dialling=dialling, authorities=authorities)
+        trusted = links_in(options.ca)
+        is_partial = lacks_a_root(trusted)
+        dialling = testing = _context(options, is_server=False, is_partial=is_partial)
+        if own.principal.kind != "node":
+            testing = _context(options, is_server=False, is_partial=is_partial)
+            testing.verify_mode = ssl.CERT_NONE
+        return _Files(
+            own=own,
+            serving=_context(options, is_server=True, is_partial=is_partial),
+            dialling=dialling,
+            testing=testing,
+            authorities=authorities,
+            chain=chain_of(links_in(options.certificate), trusted),
+        )
 
 
 def certificate_in(path: str) -> Certificate:
     """Return the first certificate in a PEM file, which is the leaf. Raise ``ConfigError`` if it is unusable."""
-    pem = _bytes_of(path).decode("ascii", "replace")
-    begin, end = pem.find(ssl.PEM_HEADER), pem.find(ssl.PEM_FOOTER)
     try:
-        return read_certificate(ssl.PEM_cert_to_DER_cert(pem[max(0, begin) : end + len(ssl.PEM_FOOTER)]))
+        found = certificates_of(_bytes_of(path))
+        if not found:
+            raise ValueError("it is not in PEM format")
+        return read_certificate(found[0])
     except ValueError as error:
-        reason = f": {error}" if end >= 0 else ": it is not in PEM format"
-        raise ConfigError(f"[tls] {path} is not a usable certificate{reason}.") from error
+        raise ConfigError(f"[tls] {path} is not a usable certificate: {error}.") from error
+
+
+def links_in(path: str) -> list[ChainLink]:
+    """Return all certificates in a PEM file. Raise ``ConfigError`` if it has none, or a malformed one."""
+    try:
+        links = [read_link(der) for der in certificates_of(_bytes_of(path))]
+    except ValueError as error:
+        raise ConfigError(f"[tls] {path} has a malformed certificate: {error}.") from error
+    if not links:
+        raise ConfigError(f"[tls] {path} contains no CA certificates in PEM format.")
+    return links
 
 
 def _bytes_of(path: str) -> bytes:
@@ -289,30 +348,51 @@ def _stamp(path: str) -> tuple[int, ...]:
     return there.st_mtime_ns, there.st_size, there.st_ino, there.st_mode
 
 
-def check_key(path: str) -> None:
-    """Raise ``ConfigError`` if other users can access the private key, since they could impersonate its owner."""
+def check_key(path: str, *, is_of_ca: bool = False) -> None:
+    """Raise ``ConfigError`` if other users can access the private key, since they could impersonate its owner.
+
+    The file's group may read the key: that is how Kubernetes and Debian give a root-owned key to a service. Everyone
+    may read it on a read-only mount, where the mode cannot be changed and a container has no other users. A CA's key is
+    for its owner only.
+    """
     try:
-        mode = os.stat(path).st_mode
+        mode, is_read_only = os.stat(path).st_mode, os.statvfs(path).f_flag & os.ST_RDONLY
     except OSError as error:
         raise ConfigError(f"[tls] {path} can't be read: {error.strerror}.") from error
-    if mode & 0o077:
-        raise ConfigError(f"other users can access the private key {path}. Restrict it to its owner: chmod 600 {path}")
+    forbidden = 0o077 if is_of_ca else 0 if is_read_only else 0o027
+    if mode & forbidden:
+        raise ConfigError(
+            f"other users can access the private key {path} (mode {stat.S_IMODE(mode):04o}). Restrict it"
+            + (f": chmod 600 {path}" if is_of_ca else f" with `chmod 600 {path}`, or mode 0640 for a group.")
+        )
 
 
-def _context(options: TlsOptions, authorities: bytes, *, is_server: bool) -> ssl.SSLContext:
+def _context(options: TlsOptions, *, is_server: bool, is_partial: bool) -> ssl.SSLContext:
+    """Create the SSL context for one role. With ``is_partial``, an intermediate in the CA file ends a chain."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # ``recognise`` checks the identity URI instead
     context.verify_mode = ssl.CERT_REQUIRED
+    if is_partial:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if is_server:
         context.num_tickets = 0  # no resumption: verify each connection against the current CAs
     try:
-        context.load_verify_locations(cadata=authorities.decode("ascii"))
-    except (ssl.SSLError, ValueError) as error:
-        raise ConfigError(f"[tls] {options.ca} contains no CA certificates in PEM format.") from error
+        context.load_verify_locations(cafile=options.ca)
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"[tls] OpenSSL cannot load the CA certificates in {options.ca}: {error}") from error
     try:
         context.load_cert_chain(options.certificate, options.key, password=_no_password)
-    except (ssl.SSLError, OSError, ValueError) as error:
+    except (OSError, ValueError) as error:
+        if not isinstance(error, ssl.SSLError | ValueError):
+            raise ConfigError(
+                f"[tls] {options.key} can't be read: {error.strerror}; give this user or one of its groups read access."
+            ) from error
+        if (reason := getattr(error, "reason", None) or "").endswith(("TOO_SMALL", "TOO_WEAK")):
+            raise ConfigError(
+                f"[tls] OpenSSL rejects {options.certificate} as too weak ({reason}); issue it with an EC key or an "
+                "RSA key of at least 2048 bits, and sign it with SHA-256."
+            ) from error
         raise ConfigError(
             f"[tls] {options.key} is not the private key of {options.certificate}, or is encrypted or not PEM."
         ) from error

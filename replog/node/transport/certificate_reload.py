@@ -25,7 +25,6 @@ from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter
 
 FILES_LOOK_S: Final = 30.0
-WARN_DAYS: Final = 14
 _RELINK_S: Final = 5.0
 """How long to wait for one peer to reconnect before resetting the next peer's connection."""
 _CLIENT_PAUSE_S: Final = 0.005
@@ -69,6 +68,8 @@ class CertificateReloader:
         if self._credentials is None:
             await trio.sleep_forever()
             return
+        if warning := self._credentials.key_warning:
+            self._log.warning("key_not_private", reason=warning)
         while True:
             self._warn(self._credentials)
             with trio.move_on_after(FILES_LOOK_S):
@@ -92,12 +93,17 @@ class CertificateReloader:
             await self._reconnect_all()
 
     def _warn(self, credentials: Credentials) -> None:
-        """Log a warning once a day while the certificate is close to expiry."""
-        left = credentials.valid_until - datetime.now(UTC)
-        now_s = trio.current_time()
-        if left.days < WARN_DAYS and now_s > self._warned_at_s + _DAY_S:
+        """Log a warning once a day while the renewal of a certificate in the chain is overdue."""
+        chain, now, now_s = credentials.chain, datetime.now(UTC), trio.current_time()
+        link = chain.overdue(now)
+        if link is not None and now_s > self._warned_at_s + _DAY_S:
             self._warned_at_s = now_s
-            self._log.warning("certificate_expires", days_left=left.days)
+            self._log.warning(
+                "certificate_expires",
+                days_left=(link.valid_until - now).days,
+                valid_until=link.valid_until.isoformat(),
+                which=chain.describe(link),
+            )
 
     async def _reconnect_all(self) -> None:
         links = self._links

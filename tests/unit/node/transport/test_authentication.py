@@ -367,7 +367,7 @@ def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path
     other = TlsOptions.in_folder(certificates / "n2")
     open_key, garbage = tmp_path / "open.key", tmp_path / "garbage"
     open_key.write_bytes(Path(good.key).read_bytes())
-    open_key.chmod(0o640)
+    open_key.chmod(0o644)
     garbage.write_bytes(b"\xff\x00")
     garbage.chmod(0o600)
     late = forge(certificates, "late", f"replog://{NAME}/node/n1", valid_from=-2 * DAY, valid_until=-DAY)

@@ -1,0 +1,85 @@
+"""Finds the certification path of a certificate, to tell when it expires and when its renewal is overdue.
+
+A certificate is accepted only while every certificate on its path is valid: the leaf, the intermediates and the root.
+Python's ``ssl`` module does not expose the verified path before 3.13, so it is rebuilt here from names and key
+identifiers. Signatures are not checked, and no trust decision depends on the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+import attrs
+
+from .certificate import ChainLink
+
+WARNING_MAX: Final = timedelta(days=14)
+WARNING_SHARE: Final = 1 / 4
+"""A renewal is overdue in this last part of a lifetime. cert-manager renews when a third is left."""
+_LENGTH_MAX: Final = 8
+
+
+@attrs.frozen
+class Chain:
+    """A leaf certificate, followed by the certificates of its issuers as far as they are known."""
+
+    links: tuple[ChainLink, ...]
+
+    @property
+    def first_to_expire(self) -> ChainLink:
+        return min(self.links, key=lambda link: link.valid_until)
+
+    @property
+    def valid_until(self) -> datetime:
+        """The time after which other ends reject the leaf."""
+        return self.first_to_expire.valid_until
+
+    def lifetime_of(self, link: ChainLink) -> timedelta:
+        """Return the lifetime by which to judge the time that ``link`` has left.
+
+        It is at least the leaf's, because an issuer that expires first cuts the leaf's life short.
+        """
+        return max(link.lifetime, self.links[0].lifetime)
+
+    def overdue_from(self, link: ChainLink) -> datetime:
+        """Return the time by which ``link`` should have been replaced."""
+        return link.valid_until - min(WARNING_MAX, self.lifetime_of(link) * WARNING_SHARE)
+
+    def overdue(self, now: datetime) -> ChainLink | None:
+        """Return the first to expire of the certificates that should have been replaced by ``now``, if any."""
+        late = [link for link in self.links if now >= self.overdue_from(link)]
+        return min(late, key=lambda link: link.valid_until, default=None)
+
+    def describe(self, link: ChainLink) -> str:
+        """Name one of the chain's certificates for an operator."""
+        return "the certificate" if link == self.links[0] else f"the CA certificate {link.common_name!r:.100}"
+
+
+def chain_of(presented: Sequence[ChainLink], trusted: Sequence[ChainLink]) -> Chain:
+    """Return the certification path of the first certificate in ``presented``.
+
+    Like OpenSSL, this prefers trusted issuers to presented ones. Of several issuers, as after a CA certificate was
+    renewed with the same key, it takes the one that expires last.
+
+    Args:
+        presented: The contents of the certificate file.
+        trusted: The contents of the CA file.
+    """
+    links = [presented[0]]
+    while len(links) < _LENGTH_MAX and not links[-1].is_issued_by(links[-1]):
+        last = links[-1]
+        issuers = [link for link in trusted if last.is_issued_by(link) and link not in links]
+        if not issuers and last not in trusted:
+            issuers = [link for link in presented if last.is_issued_by(link) and link not in links]
+        if not issuers:
+            break
+        links.append(max(issuers, key=lambda link: link.valid_until))
+    return Chain(tuple(links))
+
+
+def lacks_a_root(trusted: Sequence[ChainLink]) -> bool:
+    """Return whether a CA file has an intermediate without its issuer, which makes that intermediate a trust anchor."""
+    subjects = {link.subject for link in trusted}
+    return any(link.issuer not in subjects for link in trusted)

@@ -36,7 +36,7 @@ from .host.host import Host
 from .host.options import HostOptions
 from .network import Network
 from .scheduler import Scheduler, Trace
-from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, draw
+from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
 from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joined, load_workload
 
 EPOCH_MS = 1_764_547_200_000
@@ -172,6 +172,7 @@ class Simulation:
             host.start()
         for client in self.clients:
             client.start()
+        self._schedule_watches()
         for adversary in self.adversaries:
             adversary.start()
         for follower in self.followers:
@@ -181,6 +182,12 @@ class Simulation:
         self.scheduler.run(60.0, steps_max=self._steps)
         self._progress()
         self._check_final_state()
+
+    def _schedule_watches(self) -> None:
+        """Let up to ``WATCHERS_MAX`` clients start to watch, at once or in the middle of the run."""
+        random = self.scheduler.stream("watchers")
+        for client in self.clients[: random.randint(0, WATCHERS_MAX)]:
+            self.scheduler.after(random.choice((0.0, random.random())), client.watch, random)
 
     def _progress(self) -> None:
         """Check liveness: once a majority is healed, all operations finish and replicas converge under one leader."""
@@ -194,6 +201,8 @@ class Simulation:
             host.options.client_buffer_bytes_max = BUFFER_BYTES
         for client in self.clients:
             client.is_active = False
+            if client.watcher is not None:
+                client.watcher.pause_s_max = 0.0
             client.refresh_endpoints(self.checker.members.newest, self._healed.intersection(self._members))
         for follower in self.followers:
             follower.reach_only(self._healed.intersection(self._members))
@@ -208,7 +217,8 @@ class Simulation:
             raise ViolationFound(
                 Violation(
                     "progress",
-                    f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ, or a timer is overdue",
+                    f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ, "
+                    "a timer is overdue, or a watcher's copy is stale",
                 )
             )
 
@@ -234,13 +244,18 @@ class Simulation:
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
         is_one = is_one and all(_is_verified(host) for host in up if not host.faults.is_state_full)
-        is_one = is_one and self._has_fired_timers(leaders[0])
+        is_one = is_one and self._has_fired_timers(leaders[0]) and self._are_copies_equal(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
     def _has_fired_timers(self, leader: Host) -> bool:
         """Return whether the timers that were pending when the faults ended have fired. They wait for a full disk."""
         due_ms = leader.driver.applier.next_timer_ms
         return due_ms is None or due_ms > self._timers_due_ms or leader.driver.replica.is_storage_full
+
+    def _are_copies_equal(self, leader: Host) -> bool:
+        """Return whether each watcher's copy equals the leader's state. Large snapshots wait for a full disk."""
+        watchers = (client.watcher for client in self.clients if client.watcher is not None)
+        return leader.driver.jobs.is_full or all(watcher.has_copy_of(leader.store) for watcher in watchers)
 
     def _is_fit(self, leader: Host, up: list[Host]) -> bool:
         """Return whether the liveness check accepts this leader: its disk has space, or no running voter's has."""

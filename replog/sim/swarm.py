@@ -34,6 +34,9 @@ BUFFER_BYTES = 2**26
 """A client write buffer size that no simulated client can fill."""
 
 
+WATCHERS_MAX = 2
+"""The most clients that watch in one simulation."""
+
 NODES_WITH_CHANGES = 7
 """The number of hosts, including spares, in a simulation with membership changes."""
 MEMBERSHIP_CHANGE_RATE = 0.5
@@ -87,7 +90,10 @@ def draw(
     founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION
     return Drawn(
         membership,
-        {node: _draw_host(scheduler, node, paxos, sessions, later, founding_version) for node in nodes},
+        {
+            node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long)
+            for node in nodes
+        },
         faults,
         _draw_clients(scheduler, paxos, are_commands_long),
         is_deploy_given or scheduler.stream("has deploys").random() < DEPLOY_RATE,
@@ -140,10 +146,12 @@ def _draw_host(
     sessions: SessionOptions,
     later: SessionOptions,
     founding_version: int,
+    are_commands_long: bool,
 ) -> HostOptions:
     """Choose options for one node independently, so that no node can rely on another's settings or speed."""
     draw, journal = scheduler.stream(f"options {node}"), scheduler.stream(f"journal {node}")
     memory, verification = scheduler.stream(f"memory {node}"), scheduler.stream(f"verification {node}")
+    watches = scheduler.stream(f"watches {node}")
     return HostOptions(
         paxos=paxos,
         sessions=sessions,
@@ -161,6 +169,11 @@ def _draw_host(
             thrift_s=draw.choice((0.0, 0.005)),
             inbox_submissions_max=draw.choice((1, 10, 65_536)),
             follow_credit_max=draw.choice((1, 5, 1024)),
+            watchers_max=watches.choice((WATCHERS_MAX, 10_000)),
+            watch_history_bytes=watches.choice((1, 1500, 2**26, 2**26)),
+            watch_linger_s=watches.choice((0.2, 60.0)),
+            watch_page_bytes=watches.choice((2**14 if are_commands_long else 100, 2**18)),
+            watch_snapshot_timeout_s=watches.choice((30.0 if are_commands_long else 0.5, 30.0)),
             turn_s_max=0.02,
             gather_s=scheduler.stream(f"gathering {node}").choice((0.0, 0.02, 0.05)),
             silent_rounds_max=scheduler.stream(f"silence {node}").choice((3, 10, 10)),

@@ -34,12 +34,12 @@ from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
 from replog.sim.code import Behaviour
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
-from replog.storage.state.memory_store import MemoryStateStore
 
 from .deploys import DeployChecker
 from .protocol import ProtocolChecker, Violation, ViolationFound
 from .session_model import Place, Ran, SessionModel
 from .timers import TimerModel
+from .watches import WatchRecord, WriteRecorder, check_watches
 
 ATTEMPTS_PER_S_MAX = 100
 """The retry rate limit for one client. It is higher than a client needs to follow redirects between nodes."""
@@ -77,6 +77,7 @@ class History:
     def __init__(self) -> None:
         self.acknowledged: list[Acknowledged] = []
         self.answered: list[Answered] = []
+        self.watched: list[WatchRecord] = []
         self.not_done: set[bytes] = set()
         """The commands that were reported to their callers as definitely not applied."""
         self._unknown: list[tuple[Call, int, list[object]]] = []
@@ -251,7 +252,7 @@ def judge(
     history.take_late()
     deploys, machines = protocol.deploys, {behaviour: behaviour() for behaviour in behaviours}
     found: list[Violation] = []
-    machine, store = _Counting(workload.machine()), MemoryStateStore()
+    machine, store = _Counting(workload.machine()), WriteRecorder()
     applier = Applier(machine, store, options)
     sessions = SessionModel(machine.ran)
     replies: dict[Place, tuple[bytes, bool]] = {}
@@ -269,6 +270,7 @@ def judge(
         if (behaviour := deploys.behaviour_at(slot)) in machines:
             machine.machine = machines[behaviour]
         batch, outcomes = decode_value(value), _replay_slot(applier, machine.timers, slot, value)
+        store.end_slot(applier.digest)
         if isinstance(batch, Batch):
             taken.subtract(batch.submissions)
             found += sessions.check(slot, batch, outcomes)
@@ -298,6 +300,7 @@ def judge(
     ]
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
     found += machine.timers.violations
+    found += check_watches(history.watched, store, deploys.may_be_taken_back)
     found += _wrong_results(history, machine.seen, replies, deploys)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
     assert applier.begin_flush()

@@ -1,7 +1,7 @@
 """Simulated applications that use the production client protocol.
 
-They submit commands singly or several at a time, make linearizable and stale reads, cancel calls and restart. Every
-result is recorded in the ``History``.
+They submit commands singly or several at a time, make linearizable and stale reads, watch, cancel calls and restart.
+Every result is recorded in the ``History``.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import attrs
 from replog.client.call import Call
 from replog.client.core.reads import Read
 from replog.client.core.session_identity import Identity
+from replog.client.core.watches import WatchState
 from replog.client.options import ClientOptions
 from replog.errors import Overloaded
 from replog.paxos.ballot import NodeId
@@ -28,6 +29,7 @@ from replog.sim.workload import Workload
 
 from .io_loop import SimIoLoop
 from .links import LinkFaultParameters
+from .watcher import Watcher
 
 RESTART_CHECK_S = 0.25
 READS_MAX = 2
@@ -97,6 +99,7 @@ class Client:
         self._command_number = 0
         self.next_sequence = 1
         """The next sequence number, as an adversary could infer it from the log."""
+        self.watcher: Watcher | None = None
         self._begin_program()
 
     def _begin_program(self) -> None:
@@ -112,6 +115,13 @@ class Client:
             self.name,
         )
         self._io_loop.session.limit(self._parameters.submission_bytes_max)
+        if self.watcher is not None:
+            self.watcher.start(self._io_loop)
+
+    def watch(self, random: random_module.Random) -> None:
+        """Start keeping a copy of a key prefix."""
+        self.watcher = Watcher(self._scheduler, self._history, random, self.count)
+        self.watcher.start(self._io_loop)
 
     @property
     def session(self) -> int:
@@ -125,7 +135,7 @@ class Client:
     @property
     def is_idle(self) -> bool:
         """Whether all calls and reads have finished and the client protocol has no pending work."""
-        return not self._calls and not self._reads and not self._io_loop.is_waited_for
+        return not self._calls and not self._reads and not self._io_loop.has_calls
 
     def refresh_endpoints(self, membership: Membership, up: Collection[NodeId]) -> None:
         """Give the client the current member addresses if it knows the address of no running node (``up``)."""
@@ -195,7 +205,11 @@ class Client:
 
     # --- results ---
 
-    def _on_ended(self, ended: _Call | Read) -> None:
+    def _on_ended(self, ended: _Call | Read | WatchState) -> None:
+        if isinstance(ended, WatchState):
+            assert self.watcher is not None
+            self.watcher.on_woken()
+            return
         if isinstance(ended, Read):
             self._on_read_ended(ended)
             return

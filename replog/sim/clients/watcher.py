@@ -1,0 +1,89 @@
+"""A simulated watcher, which keeps a copy of a key prefix over its application's connection.
+
+It is sometimes slow, and it stores its cursor with its copy, so that it resumes after the application restarts.
+"""
+
+from __future__ import annotations
+
+import math
+import random as random_module
+from collections import Counter
+
+from replog.apply.state_access import scan_range
+from replog.client.core.watches import WatchState
+from replog.errors import Overloaded, Unavailable
+from replog.sim.checkers.linearizability import History
+from replog.sim.checkers.violations import violation
+from replog.sim.checkers.watches import Received, WatchRecord
+from replog.sim.scheduler import Scheduler
+from replog.storage.state.interface import StateStore
+
+from .io_loop import SimIoLoop
+
+PREFIXES = (b"", b"", b"r", b"count/", b"r1")
+"""The prefixes to watch. All but the empty one belong to the built-in workload."""
+RETRY_S = 0.1
+
+
+class Watcher:
+    """One watch of a simulated application.
+
+    Args:
+        count: Counts resets, resumptions and errors, by kind.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, history: History, random: random_module.Random, count: Counter[str]
+    ) -> None:
+        self._scheduler = scheduler
+        self._history = history
+        self._random = random
+        self._count = count
+        self.prefix = random.choice(PREFIXES)
+        self.pause_s_max = random.choice((0.0, 0.02, 0.5))
+        """The longest time that the watcher takes to handle a batch."""
+        self._timeout_s = random.choice((0.5, math.inf))
+        self.copy: dict[bytes, bytes] | None = None
+        """The watcher's copy of the prefix, or None before its first batch."""
+        self._cursor = 0, b""
+        self._record = WatchRecord(self.prefix, [])
+        history.watched.append(self._record)
+
+    def start(self, io_loop: SimIoLoop) -> None:
+        """Create the watch from the stored cursor, as an application does each time it starts."""
+        self._io_loop = io_loop
+        self.state = WatchState(self.prefix, *self._cursor)
+        self._floor = self._history.floor[0]
+        self._ask(self.state)
+
+    def has_copy_of(self, store: StateStore) -> bool:
+        return self.copy == dict(store.scan(*scan_range(self.prefix, None, None)))
+
+    def _ask(self, state: WatchState) -> None:
+        if state is self.state:
+            self._io_loop.watches.want(state, self._timeout_s)
+            self._io_loop.wake_up()
+
+    def on_woken(self) -> None:
+        """Handle the batch or the error that the watch has received, after a pause."""
+        self._scheduler.after(self.pause_s_max * self._random.random() ** 3, self._take, self.state)
+
+    def _take(self, state: WatchState) -> None:
+        if state is not self.state:
+            return  # the application has restarted
+        batch, error = state.batch, state.error
+        state.batch = state.error = None
+        if batch is not None:
+            self._record.received.append(Received(batch, self._floor))
+            self._count["watch_reset"] += batch.is_reset and self.copy is not None
+            self._count["watch_page" if not batch.is_complete else "watch_batch"] += 1
+            merged = ({} if batch.is_reset else self.copy or {}) | dict(batch.changes)
+            self.copy = {key: value for key, value in merged.items() if value is not None}
+            self._cursor = (batch.slot, batch.digest) if batch.is_complete else (0, b"")
+            if error is None:
+                self._ask(state)
+        if error is not None:
+            if not isinstance(error, Unavailable | Overloaded):
+                raise violation("watch", f"a watch ended with {error!r}")
+            self._count[f"watch_{type(error).__name__}"] += 1
+            self._scheduler.after(RETRY_S, self._ask, state)

@@ -95,8 +95,8 @@ drill: env  ## back up a shop under load, destroy it, restore it to a point in t
 lowest: env  ## test the built wheel at the lowest allowed dependency versions; needs a package index
 	$(BIN)/python -m tests.repository.lowest
 
-compat: env  ## compare interfaces and open real data of every released commit; needs the git history
-	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py --dist loadgroup
+compat: env  ## compare interfaces, open real data of every released commit, and roll releases and Pythons; needs the git history
+	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py --dist loadgroup
 
 clean:  ## remove the environment, the site and the tools' caches
 	rm -rf .venv build .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

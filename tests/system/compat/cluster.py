@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -54,6 +55,13 @@ class Cluster:
 
     def start(self, tree: Tree, *, admin_address: str = "") -> None:
         """Start every node and wait until the cluster is healthy. Only ``n1`` gets the admin listener."""
+        self.configure(admin_address)
+        for node in self.addresses:
+            self.start_node(node, tree)
+        self.wait_until_healthy(tree)
+
+    def configure(self, admin_address: str = "") -> None:
+        """Write the nodes' configuration files."""
         members = "".join(f'{node} = "{address}"\n' for node, address in self.addresses.items())
         for node in self.addresses:
             config = self.folder / f"{node}.toml"
@@ -61,8 +69,17 @@ class Cluster:
             config.write_text(
                 f'data_dir = "{node}"\nstate_machine = "{MACHINES[self.machine]}"\n[members]\n{members}{admin}'
             )
-            self._nodes[node] = self.spawn(tree, f"{node}.log", "-m", "replog", "serve", "--config", config)
-        self.wait_until_healthy(tree)
+
+    def stop_node(self, node: str, *, is_killed: bool = False) -> None:
+        """Stop one node with SIGTERM and check that it exits cleanly, or kill it."""
+        process = self._nodes.pop(node)
+        process.send_signal(signal.SIGKILL if is_killed else signal.SIGTERM)
+        assert process.wait(WAIT_S_MAX) == (-signal.SIGKILL if is_killed else 0), self._logs()
+
+    def start_node(self, node: str, tree: Tree) -> None:
+        """Start one node with the configuration that ``configure`` wrote."""
+        config = self.folder / f"{node}.toml"
+        self._nodes[node] = self.spawn(tree, f"{node}.log", "-m", "replog", "serve", "--config", config)
 
     def spawn(self, tree: Tree, output_name: str, *arguments: object) -> subprocess.Popen[str]:
         """Start a process whose standard output and error are appended to a file in the cluster's folder."""

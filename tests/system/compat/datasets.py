@@ -153,20 +153,21 @@ def _check_cluster(cluster: Cluster, expected: Expected) -> None:
         state = _dump(TODAY, cluster)
     expected = Expected.after(state, TODAY.run(*cluster.workload("step", "new", NEW_SLOTS)))
     assert len(expected.acknowledged) == NEW_SLOTS
-    _check_replicas_agree(cluster)
+    check_replicas_agree(cluster)
     cluster.stop()
     for node in cluster.addresses:
         TODAY.replog("verify", cluster.folder / node)
     cluster.start(TODAY)
     check_state(cluster.machine, _dump(TODAY, cluster), expected)
-    _check_replicas_agree(cluster)
+    check_replicas_agree(cluster)
     if cluster.machine == "shop":
         audit = json.loads(TODAY.run("-m", "shop_sm", "audit", "--endpoints", cluster.endpoints, "--json"))
         assert audit["ok"], audit
     cluster.stop()
 
 
-def _check_replicas_agree(cluster: Cluster) -> None:
+def check_replicas_agree(cluster: Cluster) -> None:
+    """Assert that all nodes reach the same slot with the same digest."""
     members: list[dict[str, Any]] = []
 
     def are_level() -> bool:

@@ -46,15 +46,16 @@ class MissingRelease(Exception):
 
 @attrs.frozen
 class Tree:
-    """A source tree. Its code runs with this environment's interpreter and dependencies."""
+    """A source tree. Its code runs with this environment's interpreter and dependencies, unless ``python`` is set."""
 
     path: Path
+    python: Path = Path(sys.executable)
 
     def start(self, *arguments: object, **options: Any) -> subprocess.Popen[str]:
         """Start ``python ARGUMENTS`` with this tree ahead of the installed package. Options go to ``Popen``."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
         environment["PYTHONPATH"] = os.pathsep.join([str(self.path), str(PROGRAMS)])
-        command = [sys.executable, "-P", *map(str, arguments)]
+        command = [str(self.python), "-P", *map(str, arguments)]
         return subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, text=True, **options)
 
     def run(self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None) -> str:

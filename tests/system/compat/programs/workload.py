@@ -3,6 +3,7 @@
     workload.py MACHINE ENDPOINTS seed               create the shop's products, customers and an order in each status
     workload.py MACHINE ENDPOINTS load PREFIX COUNT  submit commands concurrently; print each event as a JSON line
     workload.py MACHINE ENDPOINTS step PREFIX COUNT  the same, one command at a time, so each gets a slot of its own
+    workload.py MACHINE ENDPOINTS until PREFIX FILE  the same from a few callers that pause briefly, until FILE exists
     workload.py MACHINE ENDPOINTS expire             close the shop's overdue orders
     workload.py MACHINE ENDPOINTS dump               print the whole state as one JSON object
 
@@ -15,6 +16,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator
+from itertools import count, takewhile
 from typing import Any
 
 import msgspec
@@ -27,6 +29,8 @@ from shop_sm.results import OrderPlaced, Refusal
 
 TIMEOUT_S = 60.0
 CALLERS = 8
+PACED_CALLERS = 4
+PAUSE_S = 0.02
 
 
 def report(**event: object) -> None:
@@ -61,8 +65,10 @@ async def seed(shop: ShopClient) -> None:
     assert not any(isinstance(result, Refusal) for result in results), results
 
 
-async def submit_each(machine: str, client: replog.Client, names: Iterator[str]) -> None:
+async def submit_each(machine: str, client: replog.Client, names: Iterator[str], pause_s: float = 0.0) -> None:
     for name in names:
+        if pause_s:
+            await trio.sleep(pause_s)
         report(sent=name)
         if machine == "ledger":
             receipt = await client.submit(f"{name}:{body_of(name)}".encode(), timeout=TIMEOUT_S)
@@ -104,11 +110,16 @@ async def main(machine: str, endpoints: str, *words: str) -> None:
         match words:
             case ["seed"]:
                 await seed(shop)
-            case ["load" | "step" as mode, prefix, count]:
-                names = (f"{prefix}-{number}" for number in range(int(count)))
+            case ["load" | "step" as mode, prefix, total]:
+                names = (f"{prefix}-{number}" for number in range(int(total)))
                 async with trio.open_nursery() as nursery:
                     for _ in range(CALLERS if mode == "load" else 1):
                         nursery.start_soon(submit_each, machine, client, names)
+            case ["until", prefix, file]:
+                endless = takewhile(lambda _: not os.path.exists(file), (f"{prefix}-{n}-1" for n in count()))
+                async with trio.open_nursery() as nursery:
+                    for _ in range(PACED_CALLERS):
+                        nursery.start_soon(submit_each, machine, client, endless, PAUSE_S)
             case ["expire"]:
                 while (await shop.expire_orders()).count:
                     pass

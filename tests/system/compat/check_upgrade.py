@@ -1,0 +1,159 @@
+"""Rolling upgrades of replog and of Python, with real processes under load. Only ``make compat`` collects this file."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
+from replog.wire.profile import RELEASE
+
+from .cluster import WAIT_S_MAX, Cluster
+from .datasets import Expected, check_replicas_agree, check_state
+from .other_python import VERSION, other_python
+from .releases import RELEASES, ROOT, TODAY, Release, Tree
+
+PREVIOUS = RELEASES[-1]
+REPLIES_PER_STEP = 10
+SUBMIT = """
+import sys, trio, replog
+
+async def main():
+    async with replog.connect([sys.argv[1]]) as client:
+        try:
+            await client.submit(b"a:b", timeout=5.0)
+        except replog.Unavailable as error:
+            print(error)
+
+trio.run(main)
+"""
+
+
+class Load:
+    """Client processes that submit commands until they are told to stop. Each exits at its first failed call."""
+
+    def __init__(self, cluster: Cluster, trees: dict[str, Tree]) -> None:
+        self._cluster = cluster
+        self._stop_file = cluster.folder / "stop"
+        self._clients = {
+            cluster.folder / f"{name}.out": cluster.spawn(
+                tree, f"{name}.out", *cluster.workload("until", name, self._stop_file)
+            )
+            for name, tree in trees.items()
+        }
+
+    def _replies(self) -> list[int]:
+        for output, client in self._clients.items():
+            assert client.poll() is None, f"a call failed:\n{output.read_text()[-3000:]}"
+        return [output.read_text().count('"reply"') for output in self._clients]
+
+    def wait_for_progress(self) -> None:
+        """Wait until every client has received more replies."""
+        goals = [count + REPLIES_PER_STEP for count in self._replies()]
+        self._cluster.wait_until("every client makes progress", lambda: all(map(int.__ge__, self._replies(), goals)))
+
+    def finish(self) -> Expected:
+        """Stop the clients, check that no call failed, and return what the cluster must hold."""
+        self._stop_file.touch()
+        for output, client in self._clients.items():
+            assert client.wait(WAIT_S_MAX) == 0, output.read_text()[-3000:]
+        expected = Expected.after({"count": "0"}, "".join(output.read_text() for output in self._clients))
+        assert sorted(expected.sent) == sorted(expected.acknowledged)
+        return expected
+
+
+@contextmanager
+def under_load(cluster: Cluster, **clients: Tree) -> Iterator[Load]:
+    """Run clients during the block. Then check that every reply is true, and that the replicas agree."""
+    load = Load(cluster, clients)
+    load.wait_for_progress()
+    yield load
+    expected = load.finish()
+    check_state("ledger", json.loads(TODAY.run(*cluster.workload("dump"))), expected)
+    check_replicas_agree(cluster)
+    cluster.stop()
+
+
+def restart(cluster: Cluster, load: Load, node: str, tree: Tree, *, is_killed: bool = False) -> None:
+    cluster.stop_node(node, is_killed=is_killed)
+    cluster.start_node(node, tree)
+    cluster.wait_until_healthy(tree)
+    load.wait_for_progress()
+
+
+def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
+    """Run ``replog WORDS``, and return its exit code and its standard error."""
+    with tree.start("-m", "replog", *words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+        try:
+            errors = process.communicate(timeout=WAIT_S_MAX)[1]
+        finally:
+            process.kill()
+    return process.returncode, " ".join(errors.split())
+
+
+@pytest.mark.timeout(1800)
+def test_replog_rolls_forward_and_back_and_then_python_rolls(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    previous, other = tree_of(PREVIOUS), Tree(ROOT, other_python())
+    with Cluster(tmp_path, "ledger", 3) as cluster:
+        where = ("--endpoints", cluster.endpoints)
+        cluster.init(previous)
+        cluster.start(previous)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            for node in cluster.addresses:
+                code, error = failure_of(TODAY, "upgrade", "finalize", *where)
+                assert (code, "runs replog 0.1.0" in error) == (4, True), error
+                restart(cluster, load, node, TODAY)
+            status = TODAY.replog("upgrade", "status", *where)
+            assert status["cluster_version"] == BASE_CLUSTER_VERSION
+            assert status["cluster_version_available"] == NEWEST_CLUSTER_VERSION
+            for node in cluster.addresses:
+                restart(cluster, load, node, previous, is_killed=node == "n2")
+            for node in cluster.addresses:
+                restart(cluster, load, node, TODAY, is_killed=node == "n3")
+
+            assert TODAY.replog("upgrade", "finalize", *where)["has_changed"]
+            cluster.stop_node("n1", is_killed=True)
+            code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
+            assert (code, "a newer release wrote this state" in error) == (5, True), error
+            cluster.start_node("n1", TODAY)
+            cluster.wait_until_healthy(previous)
+            assert not TODAY.replog("upgrade", "finalize", *where)["has_changed"]
+
+            for node in cluster.addresses:
+                restart(cluster, load, node, other)
+            status = TODAY.replog("upgrade", "status", *where)
+            assert status["cluster_version"] == NEWEST_CLUSTER_VERSION
+            assert all(member["versions"]["python"].startswith(VERSION) for member in status["members"])
+
+
+@pytest.mark.timeout(900)
+def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    previous, other = tree_of(PREVIOUS), Tree(ROOT, other_python())
+    with Cluster(tmp_path, "ledger", 3) as cluster:
+        cluster.init(TODAY)
+        cluster.configure()
+        cluster.start_node("n1", TODAY)
+        cluster.start_node("n2", other)
+        with under_load(cluster, old=previous, new=other) as load:
+            cluster.start_node("n3", previous)
+            refusal = f"n3 runs replog 0.1.0, which has cluster versions up to 9, but n1 runs replog {RELEASE}"
+            cluster.wait_until("n3 is refused", lambda: refusal in (tmp_path / "n1.log").read_text())
+            restart(cluster, load, "n3", TODAY)
+
+
+@pytest.mark.timeout(600)
+def test_a_client_of_the_first_release_is_told_to_upgrade(tree_of: Callable[[Release], Tree], tmp_path: Path) -> None:
+    with Cluster(tmp_path, "ledger", 1) as cluster:
+        cluster.init(TODAY)
+        cluster.start(TODAY)
+        assert f"n1 runs replog {RELEASE}" in tree_of(RELEASES[0]).run("-c", SUBMIT, cluster.endpoints)
+        cluster.stop()

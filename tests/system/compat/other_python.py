@@ -1,0 +1,57 @@
+"""An environment with another minor version of Python, for the rolling upgrade of Python.
+
+The interpreter comes from ``PATH``, from pyenv, or from conda-forge through micromamba. The environment is kept inside
+this one, and has the same versions of replog's dependencies.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib.metadata import version
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from tests.repository.lowest.requirements import CORE
+
+VERSION = "3.11" if sys.version_info[:2] == (3, 12) else "3.12"
+_FOLDER = Path(sys.prefix) / f"compat-python-{VERSION}"
+
+
+def other_python() -> Path:
+    """Return the interpreter of the environment, after creating or updating it."""
+    python = _FOLDER / "venv/bin/python"
+    if not _is_wanted(python):
+        base = next(filter(_is_wanted, _candidates()), None)
+        assert base is not None, (
+            f"Python {VERSION} is missing: put python{VERSION}, pyenv with it, or micromamba on PATH"
+        )
+        subprocess.run([base, "-m", "venv", "--clear", python.parents[1]], check=True)
+    pins = [f"{requirement.name}=={version(requirement.name)}" for requirement in map(Requirement, CORE)]
+    subprocess.run([python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *pins], check=True)
+    return python
+
+
+def _candidates() -> Iterator[Path]:
+    if found := shutil.which(f"python{VERSION}"):
+        yield Path(found)
+    if shutil.which("pyenv"):
+        root = subprocess.run(["pyenv", "root"], capture_output=True, text=True, check=True).stdout.strip()
+        yield from sorted(Path(root).glob(f"versions/{VERSION}.*/bin/python"))
+    if shutil.which("micromamba"):
+        prefix = _FOLDER / "conda"
+        subprocess.run(
+            ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={VERSION}"], check=True
+        )
+        yield prefix / "bin/python"
+
+
+def _is_wanted(python: Path) -> bool:
+    """Return whether ``python`` runs and has the version. A pyenv shim exists even if its version is not selected."""
+    if not python.exists():
+        return False
+    answer = subprocess.run([python, "--version"], capture_output=True, text=True, check=False)
+    return answer.stdout.startswith(f"Python {VERSION}.")

@@ -23,7 +23,7 @@ class LoggedCommand:
 
     A retried command can appear several times with the same session and sequence number. It ran at most once, and not
     necessarily at its first occurrence. Replaying these commands may therefore produce a different state;
-    docs/guide/recipes.md shows a change feed for exact copies.
+    use ``Client.watch`` for an exact copy.
 
     Attributes:
         session: The id of the client session, as in ``Receipt``.

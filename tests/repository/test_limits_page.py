@@ -8,20 +8,31 @@ from pathlib import Path
 import pytest
 
 import replog
+from replog.apply.change_feed import SLOT_BYTES_MAX
 from replog.apply.limits import (
     ALL_REPLIES_KEPT_BYTES_MAX,
     FAILURE_BYTES_MAX,
     REPLIES_KEPT_BYTES_MAX,
     REPLY_BYTES_MAX,
+    TIMERS_PER_SLOT_MAX,
 )
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.clients.queries import ANSWER_BYTES_MAX
+from replog.node.clients.watchers import SNAPSHOTS_MAX
 from replog.node.monitoring.slow_turns import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports
 from replog.process.resources import COMMAND_MEMORY_BYTES
-from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX
+from replog.state_machine import (
+    KEY_BYTES_MAX,
+    TIMER_NAME_BYTES_MAX,
+    TIMER_PAYLOAD_BYTES_MAX,
+    TIMERS_MAX,
+    VALUE_BYTES_MAX,
+    WRITES_BYTES_MAX,
+    WRITES_MAX,
+)
 
 from .imports import ROOT
 
@@ -63,6 +74,20 @@ def limit_of(what: str) -> str:
         ("Commands in flight per client", f"`in_flight_commands_max`, {CLIENT.in_flight_commands_max:,}"),
         ("Commands queued per client", f"`waiting_commands_max`, {CLIENT.waiting_commands_max:,}"),
         ("Client connections per node", f"`[transport] connections_max`, {CONFIG.transport.connections_max:,}"),
+        ("Watches on the leader", f"`[node] watchers_max`, {CONFIG.node.watchers_max:,}"),
+        ("Recent writes kept for watches", f"`[node] watch_history_bytes`, {CONFIG.node.watch_history_bytes:,} bytes"),
+        ("Writes kept after the last watch", f"`[node] watch_linger_s`, {CONFIG.node.watch_linger_s:g} s"),
+        ("Writes of one slot that a watch can deliver", f"{SLOT_BYTES_MAX:,} bytes"),
+        (
+            "Time to read a watch's snapshot",
+            f"`[node] watch_snapshot_timeout_s`, {CONFIG.node.watch_snapshot_timeout_s:g} s",
+        ),
+        ("Open snapshots of more than one page", f"{SNAPSHOTS_MAX}"),
+        ("Pending timers", f"{TIMERS_MAX:,}"),
+        ("A timer's name", f"1 to {TIMER_NAME_BYTES_MAX} bytes"),
+        ("A timer's payload", f"{TIMER_PAYLOAD_BYTES_MAX:,} bytes"),
+        ("Timers that one command schedules or cancels", f"{WRITES_MAX:,}"),
+        ("Timers that fire in one slot", f"{TIMERS_PER_SLOT_MAX:,}"),
         ("Slots retained for catch-up", f"`[node] log_tail_slots`, {CONFIG.node.log_tail_slots:,}"),
     ],
 )

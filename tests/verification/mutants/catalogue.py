@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from . import client, core, disk, edges, feed, journal, members
+from . import client, core, deploys, disk, edges, feed, journal, members
 from .planting import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "core": core.MUTANTS,
     "members": members.MUTANTS,
+    "deploys": deploys.MUTANTS,
     "disk": disk.MUTANTS,
     "client": client.MUTANTS,
     "edges": edges.MUTANTS,

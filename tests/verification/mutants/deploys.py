@@ -1,0 +1,177 @@
+"""Known bugs of verified replies, at least one for each rule of docs/internals/verified-replies.md."""
+
+from __future__ import annotations
+
+from .planting import Change, Mutant
+
+LEDGER = "apply/ledger.py"
+TALLY = "node/verification/tally.py"
+CERTIFIER = "node/verification/certifier.py"
+VERIFIER = "node/verification/verifier.py"
+RECOVERY = "node/verification/recovery.py"
+READS = "node/clients/reads.py"
+LEDGER_TESTS = ("tests/unit/apply/test_ledger.py",)
+TALLY_TESTS = ("tests/unit/node/verification/test_tally.py",)
+
+
+def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = ()) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=tests)
+
+
+MUTANTS = (
+    _mutant(
+        "V1: the fingerprint leaves out imported modules",
+        "apply/fingerprint.py",
+        "            waiting += imported\n",
+        "",
+        ("tests/unit/apply/test_fingerprint.py",),
+    ),
+    _mutant(
+        "V2: a certificate need not name the previous one",
+        LEDGER,
+        "if extends and state.certified_slot",
+        "if state.certified_slot",
+        LEDGER_TESTS,
+    ),
+    _mutant(
+        "V2: a node that contradicts the previous certificate may support the next",
+        TALLY,
+        "    if not extends(chains[reference], base):  # V2\n        return\n",
+        "",
+        TALLY_TESTS,
+    ),
+    _mutant(
+        "V2: a leader stops without certifying its last slot",
+        VERIFIER,
+        "applier.durable_through >= slot) and is_certified",
+        "applier.durable_through >= slot)",
+    ),
+    _mutant(
+        "V3: a reply in a guarded slot leaves at once",
+        VERIFIER,
+        "        if slot <= verified_through:\n",
+        "        if True:\n",
+    ),
+    _mutant(
+        "V3: a read of unverified state is answered at once",
+        READS,
+        "        if response.applied_through <= self._position.verified_through:\n",
+        "        if True:\n",
+    ),
+    _mutant(
+        "V3: the code in force needs no certificate in a guarded slot",
+        LEDGER,
+        "            if is_guarded and self._code:\n",
+        "            if is_guarded and self._code and before.in_force != self._code:\n",
+    ),
+    _mutant(
+        "V3: a result does not wait for earlier ones",
+        LEDGER,
+        "if self._unverified else slot\n",
+        "if self._unverified and is_guarded else slot\n",
+        LEDGER_TESTS,
+    ),
+    _mutant(
+        "V3: a voter with other code does not turn the guard on",
+        CERTIFIER,
+        "census.is_permanent or codes.keys() != {state.in_force}",
+        "census.is_permanent",
+    ),
+    _mutant(
+        "V3: the guard ends while a voter runs other code",
+        CERTIFIER,
+        "stays_guarded = census.is_permanent or len(codes) > 1",
+        "stays_guarded = census.is_permanent",
+    ),
+    _mutant(
+        "V3: a candidate with other code does not guard its first batch",
+        VERIFIER,
+        "            self._certifier.guard_own_batches(self._state)\n",
+        "",
+    ),
+    _mutant(
+        "V4: results of other code in unguarded slots count as verified",
+        LEDGER,
+        "                    self._unverified.append(slot)  # V4\n",
+        "",
+    ),
+    _mutant(
+        "V4: a quorum without a trusted node may certify",
+        TALLY,
+        "if base.slot < slot <= trusted_through:",
+        "if base.slot < slot:",
+    ),
+    _mutant(
+        "V5: unverified state is flushed",
+        "node/state_jobs/scheduler.py",
+        "if self.set_aside() and not self.is_flush_withheld:",
+        "if self.set_aside():",
+    ),
+    _mutant(
+        "V6: a certificate is not compared with the node's own digest",
+        LEDGER,
+        "if own != certificate.digest and not is_forgotten:",
+        "if False:",
+    ),
+    _mutant(
+        "V6: a refuted node answers reads",
+        READS,
+        "        if self._position.applier.refutation is not None:\n",
+        "        if False:\n",
+    ),
+    _mutant(
+        "V6: a divergence under the same code is repaired in silence",
+        VERIFIER,
+        "        if not refutation.is_explained:\n",
+        "        if False:\n",
+    ),
+    _mutant(
+        "V6: a node is ready again as soon as it has a snapshot",
+        VERIFIER,
+        "state is not None and state.in_force == self.code:",
+        "state is not None:",
+    ),
+    _mutant(
+        "V6: snapshots are fetched without a backoff",
+        RECOVERY,
+        "self._fetch_at_s = now_s + self._backoff_s",
+        "self._fetch_at_s = now_s",
+    ),
+    _mutant(
+        "V7: the leader's code wins a tie",
+        CERTIFIER,
+        "best_trusted(base, chains, in_force)",
+        "best_trusted(base, chains, ())",
+    ),
+    _mutant(
+        "V7: a tie is broken under a permanent guard",
+        CERTIFIER,
+        "(is_tie or has_waited_long) and not needs_quorum",
+        "(is_tie or has_waited_long)",
+    ),
+    _mutant(
+        "V8: the leader does not wait for a trusted node",
+        CERTIFIER,
+        "and (has_waited_long or is_everyone_here))",
+        "and True)",
+    ),
+    _mutant(
+        "V8: flushed results survive a certificate for unverifiable slots",
+        LEDGER,
+        "is_forgotten = slot < self._known_from and",
+        "is_forgotten = slot <= self._known_from or slot < self._known_from and",
+        LEDGER_TESTS,
+    ),
+    _mutant(
+        "V9: a witness counts as agreeing although both other voters run",
+        CERTIFIER,
+        "needed = min(quorum, running - stateless)",
+        "needed = max(1, quorum - stateless)",
+    ),
+    _mutant(
+        "V9: a certificate always needs a quorum of states",
+        CERTIFIER,
+        "needed = min(quorum, running - stateless)",
+        "needed = quorum",
+    ),
+)

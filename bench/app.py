@@ -30,6 +30,7 @@ COMMANDS = (
     (_FAULTS, "failover", "failover:failover", "Measure the outage when the leader fails."),
     (_FAULTS, "recovery", "recovery:recovery", "Measure how long a restarted replica takes to catch up."),
     (_FAULTS, "members", "members:members", "Measure membership changes and node replacement."),
+    (_FAULTS, "deploy", "deploy:deploy", "Measure the cost of guarded replies during a deploy."),
     (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
     (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
     (_MICRO, "cost", "cost:cost", "Estimate the CPU cost per slot, client frame and command."),

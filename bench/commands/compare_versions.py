@@ -24,6 +24,7 @@ from bench.report.result_file import result_file
 from bench.report.tables import print_facts, print_series
 from bench.rounds import Cell
 from bench.run_options import Count, RunOptions, with_own_defaults
+from bench.systems import System
 
 _THIS, _OTHER = "this", "other"
 _LOADS = {
@@ -60,7 +61,18 @@ def against(
         instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
     other = Checkout(_OTHER, checkout)
-    setups = [Setup(Checkout(_THIS, Path(replog.__file__).parent.parent)), Setup(other)]
+    own = Checkout(_THIS, Path(replog.__file__).parent.parent)
+    return compare_pair("against", own, other, instances=instances, options=options, checkout=other.root.name)
+
+
+def compare_pair(name: str, own: System, other: System, *, instances: int, options: RunOptions, **settings: str) -> int:
+    """Measure two systems in alternating slices, report the ratios ``own / other``, and return the exit code.
+
+    Args:
+        name: The benchmark's name.
+        settings: Further settings to record in the result file.
+    """
+    setups = [Setup(own), Setup(other)]
     groups = [
         [
             Cell(setup=setup, plan=attrs.evolve(plan, seconds=options.seconds, warmup_s=options.warmup), label=label)
@@ -71,16 +83,16 @@ def against(
     systems = described(groups[0])
     with options.data_folder() as folder:
         outcome = trio.run(
-            lambda: measure_interleaved("against", groups, options=options, instances=instances, folder=folder)
+            lambda: measure_interleaved(name, groups, options=options, instances=instances, folder=folder)
         )
-        pairs = _pairs_by_load(outcome)
+        pairs = _pairs_by_load(outcome, own.name, other.name)
         facts = [_fact(label, each) for label, each in pairs.items()]
         with result_file(
-            "against",
+            name,
             results=options.results,
             data=folder,
             settings=options.settings(
-                checkout=other.root.name, instances=instances, ramp_s=RAMP_S, confidence=confidence_intervals.CONFIDENCE
+                **settings, instances=instances, ramp_s=RAMP_S, confidence=confidence_intervals.CONFIDENCE
             ),
             series=outcome.series,
             facts=facts,
@@ -97,9 +109,9 @@ def against(
     return exit_code(outcome.failures)
 
 
-def _pairs_by_load(outcome: Interleaved) -> dict[str, list[Pair]]:
+def _pairs_by_load(outcome: Interleaved, own: str, other: str) -> dict[str, list[Pair]]:
     slices = {(each.label, each.system): each.rounds for each in outcome.series}
-    pairs = {label: paired(slices.get((label, _THIS), ()), slices.get((label, _OTHER), ())) for label in _LOADS}
+    pairs = {label: paired(slices.get((label, own), ()), slices.get((label, other), ())) for label in _LOADS}
     return {label: each for label, each in pairs.items() if each}
 
 
@@ -128,7 +140,7 @@ def _show(outcome: Interleaved, pairs: dict[str, list[Pair]], systems: dict[str,
     print_background(outcome.background_cores)
     print()
     print_ratios(
-        f"this ({systems[_THIS]['version']}) divided by other ({systems[_OTHER]['version']})",
+        " divided by ".join(f"{name} ({about['version']})" for name, about in systems.items()),
         ["LOAD"],
         [
             ([label], {name: estimate_ratio(each, metric) for _key, name, metric in _METRICS})

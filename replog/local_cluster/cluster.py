@@ -144,6 +144,7 @@ class LocalCluster:
         self._base_port = base_port
         self._ports = ExitStack()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._flags: dict[str, dict[str, str]] = {}
         self._is_over = False
         self._certificates = certificates
         self.tls: TlsOptions = self._certificates.clients if self._certificates else TlsOptions()
@@ -350,13 +351,26 @@ class LocalCluster:
         self.kill(name, signals.SIGTERM)
         return await self.wait_ended(name, timeout_s=timeout_s)
 
-    async def start(self, name: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
+    async def start(
+        self,
+        name: str,
+        *,
+        timeout_s: float = START_TIMEOUT_S,
+        state_machine: str | None = None,
+        code_fingerprint: str | None = None,
+    ) -> None:
         """Restart a stopped node on its data directory, and wait until it answers.
+
+        Args:
+            state_machine: Deploy this ``module:Class`` to the node. It keeps running it after later restarts.
+            code_fingerprint: Give the node this code fingerprint from now on.
 
         Raises:
             Unavailable: The node exited again, or did not answer in time.
         """
         await self.wait_ended(name)
+        flags = {"--state-machine": state_machine, "--code-fingerprint": code_fingerprint}
+        self._flags.setdefault(name, {}).update((flag, value) for flag, value in flags.items() if value is not None)
         self._spawn(name)
         await self._wait_until_answering(name, timeout_s=timeout_s)
 
@@ -385,7 +399,8 @@ class LocalCluster:
         return toml({**top, **others, "members": members})
 
     def _command(self, name: str) -> list[str]:
-        return [sys.executable, "-P", "-m", "replog", "serve", "--config", str(self._config_path(name))]
+        flags = [f"{flag}={value}" for flag, value in self._flags.get(name, {}).items()]
+        return [sys.executable, "-P", "-m", "replog", "serve", "--config", str(self._config_path(name)), *flags]
 
     def _spawn(self, name: str) -> None:
         self._check_not_over()

@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 import trio
 
 from replog.apply.applier import Applier
+from replog.apply.fingerprint import fingerprint_of
 from replog.apply.fixed_stack import share_process
 from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import BASE_CLUSTER_VERSION
@@ -34,6 +35,7 @@ from replog.state_machine import StateMachine
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import Status, StatusRequest
+from replog.wire.profile import RELEASE
 from replog.wire.status import NodeStatus
 
 from .assembly import Origin, assemble_driver
@@ -166,6 +168,7 @@ class Node:
             node_log=self.log,
             tracebacks=tracebacks,
             founding_version=self.identity.founding_version or BASE_CLUSTER_VERSION,
+            code=config.code_fingerprint or fingerprint_of(machine.__class__, RELEASE),
         )
         dependencies = DriverDependencies(
             make_applier=make_applier,

@@ -10,8 +10,10 @@ from replog.apply.applier import Applier
 from replog.apply.command_history import describe_difference
 from replog.apply.ledger import Basis
 from replog.apply.limits import OFFSET_BITS
+from replog.apply.replay import replay
 from replog.apply.submissions import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
 from replog.apply.versions import founding_entry
+from replog.errors import Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView
@@ -50,7 +52,7 @@ class Log:
         self.stores = {"old": MemoryStateStore(), "new": MemoryStateStore()}
         self.old, self.new = self.open("old"), self.open("new")
         self._sequence = 1
-        self._append([founding_entry(Machine(is_changed=False)), msgspec.msgpack.encode(OpenSession(KEY))])
+        self.append([founding_entry(Machine(is_changed=False)), msgspec.msgpack.encode(OpenSession(KEY))])
         self.add(self.certificate(self.old), CodeInForce("old", is_guarded=False))
 
     def open(self, store: str, code: str = "") -> Applier:
@@ -63,9 +65,9 @@ class Log:
             is_command = isinstance(entry, bytes)
             submissions.append(Commands(SESSION, self._sequence, 1, [entry], KEY) if is_command else entry)
             self._sequence += is_command
-        return self._append([msgspec.msgpack.encode(one) for one in submissions])
+        return self.append([msgspec.msgpack.encode(one) for one in submissions])
 
-    def _append(self, submissions: list[bytes]) -> Slot:
+    def append(self, submissions: list[bytes]) -> Slot:
         self.values.append(encode_value(Batch(1_000, submissions)) if submissions else NO_OP)
         for applier in (self.old, self.new):
             self.catch_up(applier)
@@ -226,3 +228,14 @@ def test_the_history_is_bounded_and_empty_while_the_code_is_in_force(monkeypatch
         slot = log.add(b"same")
     assert log.old.command_hashes(Slot(1), slot) == {}
     assert slot - 10 < min(log.new.command_hashes(Slot(1), slot)) < slot
+
+
+def test_a_replay_across_a_change_of_behaviour_is_refused_at_the_first_difference() -> None:
+    """The log alone suffices, without digests from the archive."""
+    log = Log()
+    slot = log.add(b"reply")
+    log.add(log.certificate(log.old))
+    slots = [(Slot(number), value) for number, value in enumerate(log.values, 1)]
+    with pytest.raises(Refused, match=f"slot {slot}.*code old"):
+        replay(Applier(Machine(is_changed=True), MemoryStateStore()), slots)
+    assert replay(Applier(Machine(is_changed=False), MemoryStateStore()), slots).compared_through == slot

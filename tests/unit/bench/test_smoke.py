@@ -103,6 +103,14 @@ def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
     assert {(line["rate_ratio_interval"], line["rate_ratio_verdict"]) for line in lines} == {(None, "no interval")}
 
 
+@whole_only
+def test_different_code_is_measured_beside_the_same_code(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "deploy", "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
+    assert_reproducible(result, "deploy")
+    assert len(lines) == 3
+    assert all(line["rate_ratio"] > 0 for line in lines)
+
+
 def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
     """The error names the directory that is not a checkout."""
     done = subprocess.run(

@@ -30,6 +30,13 @@ class Broken(Counter):
     def violations(self, view):
         yield "a word of mine"
 
+class Rewritten(Counter):
+    pass
+
+class Doubling(Counter):
+    def apply(self, state, command):
+        return super().apply(state, command) * 2
+
 class Nothing:
     pass
 """
@@ -46,6 +53,14 @@ def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> No
     """Where `replog dev` works, `replog sim` works: the README's command."""
     done = replog("sim", "--state-machine", "module_of_mine:Counter", "--seeds", 7, "--steps", 200, "--jobs", 1)
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.err
+
+
+@pytest.mark.parametrize(("new", "verdict"), [("Rewritten", "same results"), ("Doubling", "changes behaviour")])
+def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: str, verdict: str) -> None:
+    machines = ("--state-machine", "module_of_mine:Counter", "--deploy", f"module_of_mine:{new}")
+    done = replog("sim", *machines, "--seeds", "1:5", "--replicas", 3, "--membership", "fixed", "--jobs", 1)
+    assert done.code == 0, done.out
+    assert verdict in done.out
 
 
 def test_the_documented_workload_fits_the_counter_of_the_readme(replog: Replog, tmp_path: Path) -> None:

@@ -253,7 +253,7 @@ class Watches:
         for watch in [watch for watch in self._wanting if not watch.is_served]:
             watch.deadline_s = min(watch.deadline_s, now_s + self._wanting[watch])
             if watch.deadline_s <= now_s:
-                self._fail(watch, Unavailable(f"cannot watch: no leader has answered in time. {situation()}"))
+                self._fail(watch, Unavailable(f"cannot watch: no leader has served the watch in time. {situation()}"))
 
     def end_all(self, why: str, kind: type[ReplogError] = Unavailable) -> None:
         """Fail all watches that are waiting for a batch; ``why`` goes into the error message."""

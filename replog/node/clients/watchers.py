@@ -66,7 +66,7 @@ class _Watcher:
         watch: The client's id of the watch.
         position: The state whose changes have all been sent, or that the snapshot shows.
         reported_slot: The slot of the last position that was sent to the client.
-        is_large: Whether the prefix was found to have more rows than one page.
+        is_large: Whether the snapshot that the watcher waits for was found to have more than one page.
     """
 
     number: int
@@ -396,13 +396,17 @@ class Watchers:
             else self._feed.only_page(watcher.prefix, applied_through, self._options.watch_page_bytes)
         )
         if page is None:
-            watcher.is_large = True
-            may_open = may_open and len(self._snapshot_deadlines) < SNAPSHOTS_MAX
+            is_new, watcher.is_large = not watcher.is_large, True
+            if len(self._snapshot_deadlines) >= SNAPSHOTS_MAX:
+                if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
+                    self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
+                return None
             if not (may_open and self._feed.open_snapshot(watcher.number, watcher.prefix, applied_through)):
                 return None
             self._snapshot_deadlines[watcher] = now_s + self._options.watch_snapshot_timeout_s
             page = self._next_page(watcher)
         self.snapshots_begun += 1
+        watcher.is_large = False
         return page
 
     def _next_page(self, watcher: _Watcher) -> Page:

@@ -114,7 +114,7 @@ def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.Mo
     stage = Stage(watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
     stage.write(script(("a", "x"), ("b", "x")))
     assert stage.ask(WatchStart(1, b"")).is_reset
-    assert stage.ask(WatchStart(2, b"")) is None
+    assert stage.ask(WatchStart(2, b"")) == WatchProgress(2, 0, b"")
     assert stage.ask(WatchStart(3, b"small")).is_complete
     stage.wait(0.8)
     assert stage.take(1).code == SNAPSHOT_EXPIRED

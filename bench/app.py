@@ -22,6 +22,7 @@ COMMANDS = (
     (_LOAD, "throughput", "throughput:throughput", "Measure commands per second at a fixed concurrency."),
     (_LOAD, "latency", "latency:latency", "Measure command latency at fixed arrival rates."),
     (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
+    (_LOAD, "feed", "feed:feed", "Measure watches and timers against their targets."),
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
     (_LOAD, "services", "services:services", "Measure typed calls against bytes, and as tables grow."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),

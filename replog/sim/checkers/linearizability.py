@@ -290,7 +290,10 @@ def judge(
             if _comparable(read.answer, read.is_failed) not in _expected_reads(applier, machine, machines, read.request)
         ]
     found += [
-        Violation("refused is not done", f"{submission!r} is in the log {-count} more times than it was admitted")
+        Violation(
+            "a refused submission is not in the log",
+            f"{submission!r} is in the log {-count} more times than it was admitted",
+        )
         for submission, count in taken.items()
         if count < 0
     ]
@@ -347,7 +350,10 @@ def _wrong_results(
 ) -> Iterator[Violation]:
     """Yield a violation for each client result that contradicts the log. ``ran`` maps commands to their positions."""
     for payload in sorted(history.not_done & ran.keys()):
-        yield Violation("not done is not done", f"{payload!r} ran; its caller was told that it definitely was not done")
+        yield Violation(
+            "a command reported as not applied never runs",
+            f"{payload!r} ran; its caller was told that it definitely was not done",
+        )
     for payload in sorted(history.forged & ran.keys()):
         yield Violation("strangers", f"{payload!r} ran in another client's session")
     places: dict[tuple[int, int], Place] = {}

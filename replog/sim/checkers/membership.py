@@ -61,7 +61,10 @@ class MembershipChecker:
     def of(self, ballot: Ballot) -> Membership:
         """Return the membership whose voters count for ``ballot``. Report a violation if it is uncommitted (M3)."""
         if ballot.era >= len(self.released):
-            raise violation("eras are linked", f"{ballot} is in use, but its membership version is not committed (M3)")
+            raise violation(
+                "ballots use a committed membership",
+                f"{ballot} is in use, but its membership version is not committed (M3)",
+            )
         return self.released[ballot.era]
 
     def on_released(self, record: AcceptedSlot) -> None:
@@ -74,7 +77,7 @@ class MembershipChecker:
         """Check that a node's current membership is the one that the log defines for that version (compare-and-set)."""
         if membership.version > len(self.released) or self.released[membership.version - 1] != membership:
             raise violation(
-                "one set a version",
+                "one membership per version",
                 f"{node_name(node)} follows {membership}, which differs from that version in the log (CAS)",
             )
 
@@ -88,7 +91,7 @@ class MembershipChecker:
             self._proposed.add(membership)
         if highest > self._stops.get(ballot, highest):
             raise violation(
-                "nothing above a stop",
+                "no proposal after a membership change",
                 f"{ballot} proposes slot {highest} after its own membership change in slot {self._stops[ballot]} (M1)",
             )
 
@@ -101,12 +104,12 @@ class MembershipChecker:
         first = self._decided.setdefault(record.slot, _Decided(record.ballot, record.crc))
         if first.crc != record.crc:
             raise violation(
-                "one value a slot",
+                "one chosen value per slot",
                 f"slot {record.slot} is chosen at {first.ballot} and, with another value, at {record.ballot} (P5)",
             )
         if first.ballot.era != record.ballot.era:
             raise violation(
-                "one set a slot",
+                "one membership per slot",
                 f"slot {record.slot} is chosen at {first.ballot} and under another membership at {record.ballot} (M2)",
             )
 

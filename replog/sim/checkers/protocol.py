@@ -135,7 +135,7 @@ class ProtocolChecker:
             return
         if disk.distrust:
             raise violation(
-                "abstaining is silent",
+                "an abstaining node does not vote",
                 f"{node_name(sender)} sends {kind.__name__} but must not vote: {disk.distrust} (P9)",
             )
 
@@ -166,19 +166,24 @@ class ProtocolChecker:
             )
         if not self.members.of(message.ballot).is_voter(sender):
             raise violation(
-                "voters stand", f"{node_name(sender)} starts an election at {message.ballot} but is not a voter (M3)"
+                "only voters start elections",
+                f"{node_name(sender)} starts an election at {message.ballot} but is not a voter (M3)",
             )
         first = self._begun.setdefault(message.ballot, (sender, run_number))
         if first != (sender, run_number):
             raise violation(
-                "one ballot once", f"{message.ballot} is started again, in run {run_number} of {node_name(sender)}"
+                "a ballot is never reused",
+                f"{message.ballot} is started again, in run {run_number} of {node_name(sender)}",
             )
         self._phase_one.on_promised(sender, disk, message.ballot, Slot(message.from_slot - 1))
 
     def _check_learn(self, sender: NodeId, message: Learn) -> None:
         for record in message.slots:
             self._check_chosen(
-                record, "taught is chosen", f"{node_name(sender)} sends slot {record.slot} in a Learn", "P8"
+                record,
+                "a Learn carries only chosen values",
+                f"{node_name(sender)} sends slot {record.slot} in a Learn",
+                "P8",
             )
 
     def _check_chosen(self, record: AcceptedSlot, checker: str, what: str, rule: str) -> None:
@@ -215,7 +220,7 @@ class ProtocolChecker:
         for record in write.slots:
             if record.slot <= self._released_by(node) and record.value != self._chosen.get(record.slot, record.value):
                 raise violation(
-                    "released stays",
+                    "a chosen slot is never overwritten",
                     f"{node_name(node)} writes {record.ballot}'s value over slot {record.slot}, already chosen (P7)",
                 )
             self._origin.setdefault((record.slot, record.crc), record.ballot)
@@ -255,14 +260,18 @@ class ProtocolChecker:
             (f"slots {sorted(kept)} as they were", kept == found.slots),
         ):
             if not is_kept:
-                raise violation("durable stays", f"{node_name(node)} starts without {what}, which was durable (P1)")
+                raise violation(
+                    "durable data survives a restart",
+                    f"{node_name(node)} starts without {what}, which was durable (P1)",
+                )
 
     def on_read(self, node: NodeId, disk: SimLogStore, first: Slot, found: list[AcceptedSlot]) -> None:
         """Check that a log read starting at ``first`` returns the durable record, or nothing if that is corrupt."""
         record = None if first in disk.damaged else disk.slots.get(first)
         if record != (found[0] if found else None):
             raise violation(
-                "durable is read", f"{node_name(node)} reads a record for slot {first} that differs from its disk"
+                "log reads return the durable record",
+                f"{node_name(node)} reads a record for slot {first} that differs from its disk",
             )
 
     def on_positions(self, node: NodeId, run_number: int, positions: tuple[Slot, ...]) -> None:
@@ -270,7 +279,8 @@ class ProtocolChecker:
         before = self._positions.get((node, run_number), positions)
         if positions != before and any(now < then for now, then in zip(positions, before, strict=True)):
             raise violation(
-                "positions rise", f"{node_name(node)} moves its log positions back from {before} to {positions} (P7)"
+                "log positions never decrease",
+                f"{node_name(node)} moves its log positions back from {before} to {positions} (P7)",
             )
         self._positions[node, run_number] = positions
 
@@ -303,7 +313,7 @@ class ProtocolChecker:
                 )
             if crc32c(record.value) != record.crc:
                 raise violation(
-                    "damage is not chosen",
+                    "a corrupt value is never chosen",
                     f"{node_name(node)} treats a corrupt value of slot {record.slot} as chosen (P10)",
                 )
             self._chosen[record.slot] = record.value
@@ -311,7 +321,7 @@ class ProtocolChecker:
             self.chosen_through = max(self.chosen_through, record.slot)
         elif known is not record.value and known != record.value:
             raise violation(
-                "one value a slot",
+                "one chosen value per slot",
                 f"{node_name(node)} treats a second, different value as chosen for slot {record.slot} (P5)",
             )
         held = disk.slots.get(record.slot)
@@ -319,7 +329,7 @@ class ProtocolChecker:
         is_damaged = record.slot in disk.damaged  # corrupted after it became durable: a separate fault
         if not is_in_state and not is_damaged and (held is None or held.value != record.value):
             raise violation(
-                "released is durable",
+                "a slot is durable before it is applied",
                 f"{node_name(node)} hands slot {record.slot} to the applier before it is on disk (P7)",
             )
         self._released[node] = record.slot
@@ -343,14 +353,15 @@ class ProtocolChecker:
             if origin < newest or self._proposed.get((slot, origin), crc) != crc:
                 return
             raise violation(
-                "log time never falls",
+                "log time never decreases",
                 f"slot {record.slot} is stamped {self.stamp_ms - stamp_ms} ms before an earlier slot",
             )
         self.stamp_ms = stamp_ms
         self._newest_stamp = (record.slot, record.crc, origin)
         if self.log_time_ahead_max_ms is not None and stamp_ms > true_ms + self.log_time_ahead_max_ms:
             raise violation(
-                "log time is true", f"slot {record.slot} is stamped {stamp_ms - true_ms:.0f} ms after it was chosen"
+                "log time is not in the future",
+                f"slot {record.slot} is stamped {stamp_ms - true_ms:.0f} ms after it was chosen",
             )
 
     def _released_by(self, node: NodeId) -> Slot:
@@ -423,7 +434,7 @@ class PhaseOneChecker:
         explained = [quorum for quorum in self._quorums[ballot] if _explains(quorum, message, membership)]
         if not explained and ballot in self._arrived:
             raise violation(
-                "phase 1 is followed",
+                "proposals respect the phase 1 promises",
                 f"{node_name(ballot.node)} proposes a value at {ballot} for slot {slot} that no quorum of the "
                 "promises it received allows (P4)",
             )

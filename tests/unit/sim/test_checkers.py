@@ -101,7 +101,7 @@ def test_a_ballot_is_begun_by_one_life_of_one_node() -> None:
     store.write([LogWrite(LOW, (), None)])
     checker.on_sent(N1, 1, store, Prepare(LOW, Slot(1)))
     checker.on_sent(N1, 1, store, Prepare(LOW, Slot(1)))
-    assert caught(lambda: checker.on_sent(N1, 2, store, Prepare(LOW, Slot(1)))) == "one ballot once"
+    assert caught(lambda: checker.on_sent(N1, 2, store, Prepare(LOW, Slot(1)))) == "a ballot is never reused"
 
 
 @pytest.mark.parametrize("damage", [SimLogStore.damage_promise, lambda store: store.damage(Slot(1))])
@@ -124,7 +124,7 @@ def test_a_node_that_lost_what_it_promised_says_nothing_that_counts(
     damage(store)
     assert store.recover().damaged_reason
     store.write([LogWrite(HIGH, (record(1, HIGH),), None)])
-    assert caught(lambda: checker.on_sent(N1, 1, store, message)) == "abstaining is silent"
+    assert caught(lambda: checker.on_sent(N1, 1, store, message)) == "an abstaining node does not vote"
 
 
 # --- what is written ---
@@ -159,7 +159,7 @@ def test_log_time_never_falls_along_the_log() -> None:
     checker = ProtocolChecker(THREE)
     for one in (stamped(1, 700), record(2, LOW), stamped(3, 700), stamped(1, 600)):
         checker.on_stamped(one, 0.0)
-    assert caught(lambda: checker.on_stamped(stamped(4, 699), 0.0)) == "log time never falls"
+    assert caught(lambda: checker.on_stamped(stamped(4, 699), 0.0)) == "log time never decreases"
 
 
 def test_what_an_older_ballot_left_may_be_older() -> None:
@@ -179,7 +179,7 @@ def test_log_time_does_not_run_ahead() -> None:
     checker.on_stamped(stamped(1, 9_000), 1_000.0)
     checker.log_time_ahead_max_ms = 5_000
     checker.on_stamped(stamped(2, 9_000), 4_000.0)
-    assert caught(lambda: checker.on_stamped(stamped(3, 9_001), 4_000.0)) == "log time is true"
+    assert caught(lambda: checker.on_stamped(stamped(3, 9_001), 4_000.0)) == "log time is not in the future"
 
 
 def test_what_is_taught_is_chosen() -> None:
@@ -187,12 +187,15 @@ def test_what_is_taught_is_chosen() -> None:
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
     store = holding(checker, N1, one)
-    assert caught(lambda: checker.on_sent(N1, 1, store, Learn(Slot(1), (one,)))) == "taught is chosen"
+    assert caught(lambda: checker.on_sent(N1, 1, store, Learn(Slot(1), (one,)))) == "a Learn carries only chosen values"
     holding(checker, N2, one)
     checker.on_released(N1, one, store)
     checker.on_sent(N1, 1, store, Learn(Slot(1), (one,)))
     lost = record(1, HIGH, encode_value(Batch(7, [])))
-    assert caught(lambda: checker.on_sent(N3, 1, disk(N3), Learn(Slot(1), (lost,)))) == "taught is chosen"
+    assert (
+        caught(lambda: checker.on_sent(N3, 1, disk(N3), Learn(Slot(1), (lost,))))
+        == "a Learn carries only chosen values"
+    )
 
 
 def test_a_log_keeps_what_it_calls_chosen() -> None:
@@ -227,7 +230,7 @@ def test_what_was_durable_is_there_at_the_next_start(forgotten: LogWrite) -> Non
     before, found = holding(checker, N1, record(1, LOW)), holding(checker, N1, record(1, LOW))
     checker.on_recovered(N1, before, found)
     before.write([forgotten])
-    assert caught(lambda: checker.on_recovered(N1, before, found)) == "durable stays"
+    assert caught(lambda: checker.on_recovered(N1, before, found)) == "durable data survives a restart"
     found.distrust_if("its journal is damaged")
     checker.on_recovered(N1, before, found)
 
@@ -236,7 +239,7 @@ def test_what_was_never_durable_is_not_there_at_the_next_start() -> None:
     """P1: a torn record is an end."""
     checker = ProtocolChecker(THREE)
     found = holding(checker, N1, record(1, LOW))
-    assert caught(lambda: checker.on_recovered(N1, disk(N1), found)) == "durable stays"
+    assert caught(lambda: checker.on_recovered(N1, disk(N1), found)) == "durable data survives a restart"
 
 
 def test_a_node_reads_what_is_on_its_disk() -> None:
@@ -247,9 +250,13 @@ def test_a_node_reads_what_is_on_its_disk() -> None:
     checker.on_read(N1, store, Slot(1), [record(1, LOW)])
     checker.on_read(N1, store, Slot(2), [])
     checker.on_read(N1, store, Slot(3), [])
-    assert caught(lambda: checker.on_read(N1, store, Slot(1), [])) == "durable is read"
-    assert caught(lambda: checker.on_read(N1, store, Slot(1), [record(1, HIGH)])) == "durable is read"
-    assert caught(lambda: checker.on_read(N1, store, Slot(3), [record(3, LOW)])) == "durable is read"
+    assert caught(lambda: checker.on_read(N1, store, Slot(1), [])) == "log reads return the durable record"
+    assert (
+        caught(lambda: checker.on_read(N1, store, Slot(1), [record(1, HIGH)])) == "log reads return the durable record"
+    )
+    assert (
+        caught(lambda: checker.on_read(N1, store, Slot(3), [record(3, LOW)])) == "log reads return the durable record"
+    )
 
 
 def test_positions_rise_as_long_as_a_process_lives() -> None:
@@ -257,7 +264,7 @@ def test_positions_rise_as_long_as_a_process_lives() -> None:
     checker = ProtocolChecker(THREE)
     checker.on_positions(N1, 1, (Slot(5), Slot(4)))
     checker.on_positions(N1, 2, (Slot(5), Slot(3)))
-    assert caught(lambda: checker.on_positions(N1, 2, (Slot(6), Slot(2)))) == "positions rise"
+    assert caught(lambda: checker.on_positions(N1, 2, (Slot(6), Slot(2)))) == "log positions never decrease"
 
 
 # --- what is released and applied ---
@@ -281,7 +288,7 @@ def test_a_slot_has_one_value() -> None:
     holding(checker, N2, record(1, LOW))
     checker.on_released(N1, record(1, LOW), store)
     astray = holding(checker, N3, record(1, HIGH, other))
-    assert caught(lambda: checker.on_released(N3, record(1, HIGH, other), astray)) == "one value a slot"
+    assert caught(lambda: checker.on_released(N3, record(1, HIGH, other), astray)) == "one chosen value per slot"
 
 
 def test_what_is_released_is_in_the_nodes_own_log() -> None:
@@ -289,7 +296,7 @@ def test_what_is_released_is_in_the_nodes_own_log() -> None:
     checker = ProtocolChecker(THREE)
     holding(checker, N1, record(1, LOW))
     holding(checker, N2, record(1, LOW))
-    assert caught(lambda: checker.on_released(N3, record(1, LOW), disk(N3))) == "released is durable"
+    assert caught(lambda: checker.on_released(N3, record(1, LOW), disk(N3))) == "a slot is durable before it is applied"
     floored = disk(N3)
     floored.install_floor(Slot(1), THREE)
     checker.on_released(N3, record(1, LOW), floored)  # a received state holds it
@@ -309,7 +316,7 @@ def test_a_damaged_value_is_not_chosen() -> None:
     damaged = AcceptedSlot(Slot(1), LOW, crc32c.crc32c(NO_OP) ^ 1, NO_OP)
     store = holding(checker, N1, damaged)
     holding(checker, N2, damaged)
-    assert caught(lambda: checker.on_released(N1, damaged, store)) == "damage is not chosen"
+    assert caught(lambda: checker.on_released(N1, damaged, store)) == "a corrupt value is never chosen"
 
 
 # --- what a new leader proposes ---
@@ -340,7 +347,10 @@ def test_a_leader_proposes_what_the_disks_of_its_promises_held() -> None:
     """P3, P4: neither overlooked nor replaced; above it everything is free."""
     held, new = record(2, LOW, encode_value(Batch(1, []))), encode_value(Batch(2, []))
     PhaseOne(n1=held).propose(record(1, HIGH), held, record(3, HIGH, new))
-    assert caught(lambda: PhaseOne(n1=held).propose(record(1, HIGH), record(2, HIGH, new))) == "phase 1 is followed"
+    assert (
+        caught(lambda: PhaseOne(n1=held).propose(record(1, HIGH), record(2, HIGH, new)))
+        == "proposals respect the phase 1 promises"
+    )
     PhaseOne(n1=held, n3=record(2, Ballot(1, N3), new)).propose(record(1, HIGH), record(2, HIGH, new))
 
 
@@ -349,7 +359,10 @@ def test_a_leader_need_not_go_by_every_promise() -> None:
     one, other = (record(slot, LOW, encode_value(Batch(slot, []))) for slot in (1, 2))
     PhaseOne(n1=one, n3=other).propose(one, record(2, HIGH))
     PhaseOne(n1=one, n3=other).propose(record(1, HIGH), other)
-    assert caught(lambda: PhaseOne(n1=one, n3=other).propose(record(1, HIGH), record(2, HIGH))) == "phase 1 is followed"
+    assert (
+        caught(lambda: PhaseOne(n1=one, n3=other).propose(record(1, HIGH), record(2, HIGH)))
+        == "proposals respect the phase 1 promises"
+    )
 
 
 # --- what clients were told, in real time ---
@@ -476,7 +489,7 @@ def test_what_a_caller_was_told_is_not_done_never_runs(error: type[ReplogError])
     """The whole call: none of it is in the log, now or later."""
     log = Log()
     log.history.on_call_ended(ended(b"r=other", b"r=b", error=error("no")), 1, (0, 0), 0.0)
-    assert log.judge() == ["not done is not done"]
+    assert log.judge() == ["a command reported as not applied never runs"]
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown, SessionExpired])
@@ -547,7 +560,7 @@ def test_what_was_refused_is_not_in_the_log() -> None:
     log.checker.taken[submission] += 1  # taken again, and never proposed
     assert log.judge() == []
     log.checker.taken[submission] = 0
-    assert log.judge() == ["refused is not done"]
+    assert log.judge() == ["a refused submission is not in the log"]
 
 
 def test_the_log_has_no_gaps() -> None:

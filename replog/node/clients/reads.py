@@ -212,7 +212,7 @@ class ClientReads:
 
     def _send_elsewhere(self, link: ClientLink, first_id: int, count: int) -> None:
         """Tell a client to repeat its reads at the leader."""
-        reason = "this node's state is being replaced by a snapshot"
+        reason = "this node is a witness, or its state is being replaced by a snapshot"
         self._send(link, QueryRefused(first_id, count, Refusal.NOT_LEADER.value, reason), 0)
         self._redirect(link)
 
@@ -319,7 +319,8 @@ class ClientReads:
         iteration runs out of time. A message without requests is answered with the applied position only.
         """
         link, message, first = read.caller.link, read.message, read.answered
-        if self._position.applier.refutation is not None:
+        applier = self._position.applier
+        if applier.refutation is not None or applier.is_bare:  # A joining node can become a witness while a read waits.
             read.answered = len(message.requests)
             self._send_elsewhere(link, message.first_id + first, read.answered - first)
             return 0

@@ -114,3 +114,15 @@ def test_a_slot_that_does_not_come_is_refused_and_only_a_follower_redirects(is_l
     assert [message.code for message in node.heard(QueryRefused)] == [BEHIND]
     assert bool(node.heard(NotLeader)) != is_leading
     assert node.driver.dispatcher._quota.bytes == 0
+
+
+@pytest.mark.parametrize("is_stale", [True, False])
+def test_a_node_that_became_a_witness_while_a_read_waited_does_not_answer_it(is_stale: bool) -> None:
+    """A joining node learns only from the log that it is a witness, and stops updating its state."""
+    cluster = Cluster()
+    cluster.follower.ask(Query(1, is_stale, [b"a"], cluster.chief.driver.applied_through + 1, is_local=True))
+    cluster.settle()
+    cluster.follower.driver.applier.strip()
+    cluster.write()
+    cluster.until(lambda: cluster.follower.heard(QueryRefused) or answers(cluster.follower))
+    assert answers(cluster.follower) == []

@@ -52,7 +52,7 @@ class Hall:
 
 class Position:
     applied_through = verified_through = 1
-    applier = SimpleNamespace(refutation=None)
+    applier = SimpleNamespace(refutation=None, is_bare=False)
 
 
 def new_reads(hall: Any, quota: MemoryQuota) -> ClientReads:

@@ -2,23 +2,23 @@
 
     python examples/counter.py
 
-For brevity, three replicas share one event loop. Three programs on three machines, each with one ``open_replica``
+For brevity, one program holds all three replicas. Three programs on three machines, each with one ``open_replica``
 call, would use the same code. The example closes one replica and later reopens it from its data directory.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-import socket
 import tempfile
 from collections.abc import Mapping
 from contextlib import aclosing
 from pathlib import Path
 
 import structlog
-import trio
 
 import replog
+from replog.ports import free_ports
 
 
 class Counter(replog.StateMachine):
@@ -37,7 +37,7 @@ async def main() -> None:
     # replog logs through structlog. The application chooses the log level and destination.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     with tempfile.TemporaryDirectory() as directory:
-        members = {node: f"127.0.0.1:{free_port()}" for node in ("n1", "n2", "n3")}
+        members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
         configs = [
             replog.ReplicaConfig(data_dir=formatted(Path(directory), node, members), members=members)
             for node in members
@@ -58,9 +58,7 @@ async def count(*configs: replog.ReplicaConfig) -> None:
         print(f"100 makes {receipt.reply.decode()}")
 
         async with replog.open_replica(third, Counter()) as three:
-            while three.status().applied_through < receipt.slot:  # noqa: ASYNC110 - wait for it to catch up
-                await trio.sleep(0.01)
-            own = await three.query(b"", consistency="stale")  # reads this replica's local state
+            own = await three.query(b"", consistency="stale", min_slot=receipt.slot)  # waits until it has caught up
             print(f"n3 is back and shows {own.decode()}")
             total = await three.query(b"")  # linearizable: includes every write acknowledged so far
             print(f"the counter is at {total.decode()}")
@@ -77,12 +75,5 @@ def formatted(directory: Path, node: str, members: Mapping[str, str]) -> Path:
     return directory / node
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-    return port
-
-
 if __name__ == "__main__":
-    trio.run(main)
+    asyncio.run(main())

@@ -15,8 +15,6 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from anyio.from_thread import start_blocking_portal
-
 import replog
 from shop_sm import ShopClient
 from shop_sm.answers import NotFound
@@ -79,8 +77,8 @@ async def serve(api: OrdersApi) -> asyncio.Server:
     return await asyncio.start_server(on_connection, "127.0.0.1", 0)
 
 
-async def main(endpoints: tuple[str, ...]) -> None:
-    async with replog.connect(endpoints, name="orders api") as log:
+async def main() -> None:
+    async with replog.local_cluster(state_machine="shop_sm:Shop") as cluster, cluster.client(name="orders api") as log:
         shop = ShopClient(log, timeout_s=5.0)
         await shop.put_product("tea-250", "Green tea", 250, "EUR")
         await shop.adjust_stock("tea-250", 100, "delivery-1")
@@ -111,8 +109,4 @@ def send_requests(port: int) -> None:
 
 
 if __name__ == "__main__":
-    with (
-        start_blocking_portal("trio") as portal,  # local_cluster needs trio to start the replica processes
-        portal.wrap_async_context_manager(replog.local_cluster(state_machine="shop_sm:Shop")) as cluster,
-    ):
-        asyncio.run(main(cluster.endpoints))
+    asyncio.run(main())

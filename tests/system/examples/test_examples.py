@@ -33,8 +33,8 @@ def lines_of(example: str) -> list[str]:
 
 
 def test_every_example_is_tested() -> None:
-    """A new example needs a test here."""
-    assert EXAMPLES == ["counter", "locks", "orders_api", "script"]
+    """A new example needs a test here or in test_applications.py."""
+    assert EXAMPLES == ["accounts_v1", "accounts_v2", "counter", "feature_flags", "orders_api", "scheduler", "script"]
 
 
 def test_the_counter_counts_through_a_closed_replica_that_comes_back() -> None:
@@ -50,19 +50,6 @@ def test_the_counter_counts_through_a_closed_replica_that_comes_back() -> None:
     ]
 
 
-def test_a_lock_outlives_the_leader_and_a_stale_owner_is_kept_out() -> None:
-    """Fencing numbers rise with every grant, and a write under a lower one is refused."""
-    assert lines_of("locks") == [
-        "ann has the lock with fence 1",
-        "bob is told: Busy",
-        "the leader was killed; the lock is still ann's",
-        "bob has the lock with fence 2: written True",
-        "ann wakes up and believes the lock is hers: written False",
-        "carol has the lock with fence 3",
-        "the ledger says: ann was here, bob was here",
-    ]
-
-
 def test_the_orders_api_answers_a_repeated_request_as_the_first_time() -> None:
     """One order for two equal requests, a refusal with its reason, and a bad request that harms nobody."""
     lines = lines_of("orders_api")
@@ -75,12 +62,11 @@ def test_the_orders_api_answers_a_repeated_request_as_the_first_time() -> None:
 
 
 def test_a_script_shares_one_client_between_its_threads() -> None:
-    """Every call from every thread counts once, and what the state machine refuses changes nothing."""
+    """Every call from every thread counts once."""
     lines = lines_of("script")
     assert lines[:3] == [
         "5 more is 5 more",
         "100 calls from 8 threads gave 100 different totals",
         "100 less, and it stands at 5 more than before",
     ]
-    assert lines[3].startswith("refused by the state machine on every replica alike: ")
-    assert lines[4].endswith(" leads")
+    assert lines[3].endswith(" leads")

@@ -1,0 +1,50 @@
+"""A scheduler with three instances: a periodic job runs on one of them, until its entry expires.
+
+Format the data directories once (README.md), and start each instance with its own directory:
+
+    REPLOG_DATA_DIR=data/n1 python scheduler.py
+
+Timers are part of the replicated state, so no run is lost or doubled when an instance dies. A run that was interrupted
+is delivered again with the same id. Its effect is a file named by that id, so the effect happens once.
+"""
+
+import asyncio
+from datetime import timedelta
+from pathlib import Path
+
+from replog.recipes import Queue
+
+import replog
+
+
+class Scheduler(replog.Service):
+    due = Queue[str](lease=timedelta(seconds=5))
+
+    @replog.command
+    def schedule(self, name: str, every: timedelta, ttl: timedelta) -> None:
+        """Run a job periodically until ``ttl`` has passed. Scheduling it again renews the entry."""
+        self.after(every, self.fire, name, every)
+        self.after(ttl, self.expire, name, every)
+
+    @replog.command
+    def fire(self, name: str, every: timedelta) -> None:
+        self.due.push(name)
+        self.after(every, self.fire, name, every)
+
+    @replog.command
+    def expire(self, name: str, every: timedelta) -> None:
+        self.cancel(self.fire, name, every)
+
+
+async def main() -> None:
+    async with replog.open_replica("cluster.toml", Scheduler()) as replica:
+        async for term in replica.leadership():
+            async with term:  # cancelled when this instance no longer leads
+                await replica.call(Scheduler.schedule, "report", every=timedelta(seconds=1), ttl=timedelta(hours=1))
+                async for job in Scheduler.due.jobs(replica):
+                    async with job:  # acknowledged if the block succeeds, and otherwise retried
+                        await asyncio.to_thread(Path(f"{job.value}-{job.id}.txt").write_text, f"fence {term.fence}\n")
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -23,6 +23,7 @@ from replog.apply.replay import repeat_interrupts
 from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
+from replog.state_machine import version_range
 
 from .checkers.linearizability import History, judge
 from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
@@ -115,6 +116,7 @@ class Simulation:
             are_members_changed=changes,
             are_commands_long=are_long,
             is_deploy_given=deployed is not None,
+            may_start_old=version_range(workload.machine())[0] == 1,
         )
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
@@ -218,7 +220,7 @@ class Simulation:
                 Violation(
                     "progress",
                     f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ, "
-                    "a timer is overdue, or a watcher's copy is stale",
+                    "a timer or migration is overdue, or a watcher's copy is stale",
                 )
             )
 
@@ -244,6 +246,7 @@ class Simulation:
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
         is_one = is_one and all(_is_verified(host) for host in up if not host.faults.is_state_full)
+        is_one = is_one and _has_migrated(leaders[0])
         is_one = is_one and self._has_fired_timers(leaders[0]) and self._are_copies_equal(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
@@ -320,6 +323,12 @@ class Simulation:
             violation=violation,
             findings=joined(host.findings for host in self.hosts.values()),
         )
+
+
+def _has_migrated(leader: Host) -> bool:
+    """Return whether the leader has no migration left that it could continue."""
+    progress = leader.driver.applier.versions.migration
+    return progress is None or bool(progress.error) or leader.driver.replica.is_storage_full
 
 
 def _is_verified(host: Host) -> bool:

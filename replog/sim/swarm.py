@@ -43,6 +43,8 @@ MEMBERSHIP_CHANGE_RATE = 0.5
 """The share of seeds that change membership. The others keep the checks that need a fixed membership."""
 OLD_CLUSTER_RATE = 0.3
 """The share of seeds whose cluster starts at the oldest cluster version."""
+OLD_UPGRADE_RATE, UPGRADE_RATE = 0.8, 0.3
+"""The shares of those seeds, and of the others, whose nodes start with old code and are upgraded."""
 DEPLOY_RATE = 0.5
 """The share of seeds that deploy other code."""
 GUARD_ALWAYS_RATE = 0.04
@@ -66,6 +68,7 @@ def draw(
     are_members_changed: bool | None,
     are_commands_long: bool = False,
     is_deploy_given: bool = False,
+    may_start_old: bool = True,
 ) -> Drawn:
     """Choose all parameters of a simulation except its fault schedule.
 
@@ -74,6 +77,7 @@ def draw(
         are_members_changed: Whether to add spare nodes for membership changes. With None, the seed decides.
         are_commands_long: Whether commands can be large. If not, queues may fit only a few short commands.
         is_deploy_given: Whether the user has named code to deploy. If not, the seed decides whether there are deploys.
+        may_start_old: Whether the state machine can run at the oldest cluster version, that is, has version 1.
     """
     membership = _draw_membership(scheduler, replicas)
     if are_members_changed is None:
@@ -86,14 +90,18 @@ def draw(
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
     faults = _draw_network(scheduler, are_commands_long)
-    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and not is_deploy_given
+    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and may_start_old and not is_deploy_given
     founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION
+    hosts = {
+        node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long) for node in nodes
+    }
+    upgrades = scheduler.stream("has upgrades")
+    if upgrades.random() < (OLD_UPGRADE_RATE if is_old else UPGRADE_RATE) and not is_deploy_given:
+        rollback_rate = upgrades.choice((0.02, 0.3))
+        hosts = {node: attrs.evolve(options, rollback_rate=rollback_rate) for node, options in hosts.items()}
     return Drawn(
         membership,
-        {
-            node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long)
-            for node in nodes
-        },
+        hosts,
         faults,
         _draw_clients(scheduler, paxos, are_commands_long),
         is_deploy_given or scheduler.stream("has deploys").random() < DEPLOY_RATE,

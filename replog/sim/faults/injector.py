@@ -25,6 +25,7 @@ from .membership import MemberFaults
 from .network import LinkFaults
 from .process import ProcessFaults
 from .targets import FaultTargets
+from .upgrades import UpgradeOperator
 
 
 class Faults:
@@ -62,6 +63,11 @@ class Faults:
         self._deploys = Deploys(targets, codes) if codes else None
         if self._deploys is not None:
             self._deploys.start()
+        self._upgrades = (
+            UpgradeOperator(targets) if any(host.options.rollback_rate for host in hosts.values()) else None
+        )
+        if self._upgrades is not None:
+            self._upgrades.start()
         self._mix = mix or ["crash"]
         self._mean_gap_s = random.choice((0.05, 0.1, 0.2, 0.5))
 
@@ -113,11 +119,14 @@ class Faults:
             host = self._hosts[node]
             host.faults = DiskFaultParameters(is_full=node == full, is_state_full=node == full and is_state_full)
             host.install_crash_rate = host.start_cut_rate = 0.0
+            host.options.rollback_rate = 0.0
             host.disk.replace()
             host.resume()
             self._targets.restart(host)
         if self._deploys is not None:
             self._deploys.watch(healed)
+        if self._upgrades is not None:
+            self._upgrades.watch(healed)
         return healed
 
     def _choose_full(self, healed: set[NodeId]) -> NodeId | None:

@@ -20,6 +20,7 @@ from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .options import DiskFaultParameters, HostOptions
+from .releases import Release
 
 
 class HostContext(Protocol):
@@ -31,6 +32,7 @@ class HostContext(Protocol):
     is_up: bool
     is_paused: bool
     options: HostOptions
+    release: Release
     scheduler: Scheduler
     checker: ProtocolChecker
     disk: SimDisk

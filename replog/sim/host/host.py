@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError
+from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.reconcile import reconcile
@@ -39,6 +39,7 @@ from .disk_ports import Killed, SimLogPort, SimStatePort
 from .instrumentation import TraceLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
 from .options import DiskFaultParameters, HostOptions
 from .peer_port import SimPeers
+from .releases import Release
 
 
 class Recovery:
@@ -59,7 +60,7 @@ class Recovery:
         try:
             log = disk.open(is_journaled=self._is_journaled, clock=lambda: host.scheduler.now_s)
             host.running_code, host.machine = host.code, host.code.behaviour()
-            applier = host.new_applier()
+            applier = self._first_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)
         except StorageError:
             if not disk.has_failed:
@@ -76,6 +77,25 @@ class Recovery:
         host.count["journal_switched"] += host.run_number > 1 and self._is_journaled != was_journaled
         host.count["journal_not_made"] += bool(log.lack)
         return log, recovered
+
+    def _first_applier(self) -> WatchedApplier:
+        """Choose the release and the version range for this start. If they refuse the state, use the newest."""
+        host = self._host
+        founders, members = host.disk.identity.membership.members, host.checker.members.newest.members
+        while True:
+            host.release.choose(host.machine, host.store, is_founder=host.node in founders and host.node in members)
+            try:
+                return host.new_applier()
+            except UnsupportedVersion as error:
+                self.on_refusal(error)
+
+    def on_refusal(self, error: UnsupportedVersion) -> None:
+        """Record that the node's code lacks the version in force. Raise ``ViolationFound`` if no code has it."""
+        host = self._host
+        if host.release.is_complete:
+            raise ViolationFound(Violation("versions", f"{node_name(host.node)}: {error}"))
+        host.count["version_unsupported"] += 1
+        host.release.has_refused = True
 
     def after(self, error: StorageError) -> str:
         """Prepare the disk for the restart after a fatal storage error, and return the reason for the crash.
@@ -131,6 +151,7 @@ class Host:
         """The code that the process runs from its next start on."""
         self.is_shutting_down = False
         self.options = options
+        self.release = Release(options, scheduler.stream(f"releases {self.node}"))
         self.disk = disk
         self.store = MemoryStateStore()
         self.random = scheduler.stream(f"host {self.node}")
@@ -255,9 +276,13 @@ class Host:
             log=TraceLog(self),
             status=lambda _part: b"{}",
         )
-        self.driver, self._entry_points = assemble_driver(
-            origin, dependencies, self.new_recorder(), lambda **arguments: WatchedReplica(self, **arguments)
-        )
+        try:
+            self.driver, self._entry_points = assemble_driver(
+                origin, dependencies, self.new_recorder(), lambda **arguments: WatchedReplica(self, **arguments)
+            )
+        except UnsupportedVersion as error:
+            self._on_unsupported(error)
+            return
         if self._faults.is_full:
             self._entry_points.put(LogFull(True))
         self.peer_links.connect_all()
@@ -387,6 +412,8 @@ class Host:
             assert not self.is_up
         except StateDiverged:
             self.crash("its state diverged")
+        except UnsupportedVersion as error:
+            self._on_unsupported(error)
         except MemberRemoved:
             self.count["removed_node_ended"] += 1
             self._end("ends: it was removed", self._log_port.cut)
@@ -396,6 +423,10 @@ class Host:
             self._is_inside = False
         if self.is_up:
             self._after_turn(driver)
+
+    def _on_unsupported(self, error: UnsupportedVersion) -> None:
+        self._recovery.on_refusal(error)
+        self.crash("its code lacks the version in force")
 
     def _after_turn(self, driver: Driver) -> None:
         if self.violation is not None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
+from replog.apply.submissions import ActivateCluster, PrepareCluster, first_bytes_of
 from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.describe import describe_notice
@@ -17,6 +18,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import Message
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
+from replog.paxos.values import Batch, SlotValue, decode_value, encode_value
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.checkers.violations import violation
 from replog.sim.code import Code
@@ -31,7 +33,9 @@ SPINS_MAX = 100
 """The most consecutive turns that may end with an expired deadline and no work, before it counts as a busy loop."""
 FLUSHES_LATE_MAX = 10
 """The most flush intervals for which applied state may stay unflushed while the disk is healthy."""
+_PREPARATION_START, _ACTIVATION_START = first_bytes_of(PrepareCluster), first_bytes_of(ActivateCluster)
 _NOTICES = {kind.value: kind for kind in NoticeKind}
+_VERSION_EVENTS = frozenset({"versions_activated", "migration_paused", "migration_finished", "state_outdated"})
 _COUNTED = {
     NoticeKind.DAMAGE_REPAIRED: "damage_repaired",
     NoticeKind.STATE_TRANSFER_BEGAN: "state_transfer",
@@ -89,6 +93,7 @@ class WatchedApplier(Applier):
         self, host: HostContext, code: Code, machine: StateMachine, findings: Findings, stack: Random, cuts: Random
     ) -> None:
         self._flaky_machine = FlakyMemoryMachine(machine, stack, host.options.memory_error_rate, findings)
+        self._flaky_machine._replog_versions = host.release.machine_range
         self._stack_random, self._cut_random = stack, cuts
         self._host, self._code, self._machine_of_code = host, code, machine
         options = host.options
@@ -104,9 +109,30 @@ class WatchedApplier(Applier):
 
     def begin(self, slot: Slot, value: bytes) -> None:
         super().begin(slot, value)
+        self._check_release(slot, value)
         self._before = self.digest, self.code_state
         behaviour = self._code.by_slot.get(slot)
         self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
+
+    def _check_release(self, slot: Slot, value: bytes) -> None:
+        """Check that the node's code may apply ``slot``: it has the versions in force, and knows every activation."""
+        release, versions, name = self._host.release, self.versions, node_name(self._host.node)
+        oldest, newest = release.machine_range
+        is_in_range = oldest <= versions.oldest_machine and versions.machine <= newest
+        if self.log_time_ms and not self.is_bare and not is_in_range:
+            raise violation(
+                "versions", f"{name} has versions {oldest} to {newest}, and applies slot {slot}: {versions}"
+            )
+        batch = decode_value(value) if release.is_previous else None
+        if isinstance(batch, Batch) and any(data.startswith(_ACTIVATION_START) for data in batch.submissions):
+            raise violation("versions", f"{name} runs the previous release, and skips the activation in slot {slot}")
+
+    def _decode(self, slot: Slot, value: bytes) -> SlotValue:
+        """Decode a slot. The previous release does not know the entry that marks its state."""
+        if self._host.release.is_previous and isinstance(batch := decode_value(value), Batch):
+            known = [data for data in batch.submissions if not data.startswith(_PREPARATION_START)]
+            value = encode_value(Batch(batch.time_ms, known))
+        return super()._decode(slot, value)
 
     def _report_slot(self) -> None:
         """Report the digest of the finished slot to the checkers, and every digest that is now verified."""
@@ -173,7 +199,7 @@ class TraceLog:
 
     def info(self, event: str, **facts: Any) -> None:
         kind, host = _NOTICES.get(event), self._host
-        if event in _VERIFICATION_EVENTS:
+        if event in _VERIFICATION_EVENTS or event in _VERSION_EVENTS:
             host.trace_line(lambda: " ".join([node_name(host.node), event, *(f"{k}={v}" for k, v in facts.items())]))
             host.count[event] += 1
         if kind is None:

@@ -51,6 +51,8 @@ class HostOptions:
     """The session options used after the first restart, to simulate an operator changing the configuration."""
     founding_version: int = BASE_CLUSTER_VERSION
     """The cluster version at which the node founds the cluster."""
+    rollback_rate: float = 0.0
+    """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
     flush_s: float = 0.001
     """The duration of a state store flush."""
     install_s: float = 0.0

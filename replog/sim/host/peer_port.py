@@ -31,7 +31,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.paxos.messages import Message
 from replog.paxos.watermark import Watermark
 from replog.sim.network import ARRIVING_S, Network
-from replog.wire.profile import Profile
+from replog.wire.profile import BASE_PROFILE, Profile, peer_refusal
 
 from .context import HostContext
 
@@ -62,6 +62,16 @@ class PeerHost(HostContext, Protocol):
     def on_link_opened(self, peer: NodeId) -> None: ...
 
     def on_link_closed(self, peer: NodeId) -> None: ...
+
+
+def _profile(host: PeerHost) -> Profile:
+    return BASE_PROFILE if host.release.is_previous else host.driver.upgrades.profile
+
+
+def _are_incompatible(one: PeerHost, other: PeerHost) -> bool:
+    """Return whether the releases of two nodes refuse each other."""
+    is_mixed = one.release.is_previous != other.release.is_previous
+    return is_mixed and bool(peer_refusal("", _profile(one), "", _profile(other)))
 
 
 class SimPeers:
@@ -202,6 +212,7 @@ class SimPeers:
         return bool(
             own.driver.peer_handler.address_book.refusal_of(far.node, far.disk.identity.incarnation, version)
             or lineage.refusal_of(own.node, far.node, theirs)
+            or _are_incompatible(own, far)
         )
 
     def _dial(self, peer: NodeId) -> None:
@@ -225,14 +236,16 @@ class SimPeers:
 
     def profile_of(self, peer: NodeId) -> Profile:
         """Return the profile that ``peer`` sends in its handshake."""
-        return self._host.peers[peer].driver.upgrades.profile
+        return _profile(self._host.peers[peer])
 
     def announce_profile(self) -> None:
-        """Send this node's profile to its peers if it has changed, as a repeated handshake does."""
+        """Send this node's profile to its peers if it has changed, and disconnect those that it now refuses."""
         host, profile = self._host, self._host.driver.upgrades.profile
-        if profile is not self._announced:
+        if profile is not self._announced and not host.release.is_previous:
             self._announced = profile
             for far in host.peers.values():
+                if far.is_up and not self.has_closed(far.node) and _are_incompatible(host, far):
+                    self.reset(far.node)
                 far.later(host.network.faults.delay_s, self._deliver_profile, far, host.run_number)
 
     def _deliver_profile(self, far: PeerHost, run_number: int) -> None:
@@ -295,4 +308,6 @@ class SimPeers:
         """Record that a new connection to ``peer`` is open."""
         self._closed.discard(peer)
         self._handshaken.add(peer)
+        if _are_incompatible(self._host, self._host.peers[peer]):  # the profile changed during the simulated handshake
+            self.reset(peer)
         self._host.network.renew(self._host.node, peer)

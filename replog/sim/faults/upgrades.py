@@ -1,0 +1,84 @@
+"""A simulated operator who finalizes upgrades and activates state machine versions at random times.
+
+The requests go through a client connection to a node that believes it leads. They ignore what the members run, because
+the leader must check that. ``host.releases`` makes the nodes restart with older and newer code meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.paxos.ballot import NodeId
+from replog.sim.host.client_port import SimLink
+from replog.wire.client_messages import NodeMessage
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+
+from .targets import FaultTargets
+
+_WATCH_INTERVAL_S = 0.2
+_ROLLING_RESTART_RATE = 0.8
+"""The probability that a request is accompanied by the restart of a node that runs outdated code."""
+
+
+class UpgradeOperator:
+    """Asks for the next version until fault injection ends, independently of the other faults."""
+
+    name = "client/admin"
+
+    def __init__(self, targets: FaultTargets) -> None:
+        self._targets = targets
+        self._random = targets.scheduler.stream("upgrades")
+        self._mean_gap_s = self._random.choice((0.02, 0.05, 0.2))
+        self._links: dict[NodeId, SimLink] = {}
+        self._failures = 0
+
+    def start(self) -> None:
+        self._targets.after(self._random.expovariate(1 / self._mean_gap_s), self._act)
+
+    def _act(self) -> None:
+        self.start()
+        hosts = [self._targets.hosts[node] for node in self._targets.membership.members]
+        outdated = [host for host in hosts if host.is_up and host.release.is_outdated]
+        if outdated and self._random.random() < _ROLLING_RESTART_RATE:
+            host = self._random.choice(outdated)
+            host.stop()
+            self._targets.restart(host)
+        leading = [host for host in self._targets.leading() if not host.release.is_previous]
+        if not leading:
+            return
+        leader = self._random.choice(leading)
+        versions = leader.driver.applier.versions
+        newest = leader.release.machine_range[1]
+        machine_version = self._random.choice((0, min(versions.machine + 1, newest), newest))
+        link = self._links.get(leader.node)
+        if link is None or link.is_closed:
+            link = self._links[leader.node] = leader.open_client(self)
+        link.receive([UpgradeRequest(1, machine_version, self._failures)])
+
+    def watch(self, healed: Collection[NodeId]) -> None:
+        """After the faults have ended, give the newest code to each healed node that refuses to run or is refused."""
+        hosts = [self._targets.hosts[node] for node in sorted(healed)]
+        profiles = [host.driver.upgrades.profile for host in self._targets.hosts.values() if host.is_up]
+        is_marked = any(profile.required_version > BASE_CLUSTER_VERSION for profile in profiles)
+        for host in hosts:
+            if host.release.has_refused or (host.release.is_previous and is_marked):
+                host.stop()
+                self._targets.restart(host)
+        self._targets.scheduler.after(_WATCH_INTERVAL_S, self.watch, healed)
+
+    # --- FarEnd ---
+
+    def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
+        """Count the leader's answers, and remember a paused migration so that a later request resumes it."""
+        for message in messages:
+            if isinstance(message, UpgradeAnswer):
+                self._targets.count[f"upgrade_{message.state}"] += 1
+                if message.state is UpgradeState.PAUSED:
+                    self._failures = message.failures
+
+    def on_closed(self) -> None:
+        pass
+
+    def on_killed(self) -> None:
+        pass

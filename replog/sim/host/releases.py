@@ -1,0 +1,62 @@
+"""Chooses what a simulated node runs at each start: the previous release of replog or this one, and a range of
+versions.
+
+The previous release is modelled by what matters to an upgrade. It sends no profile, skips control entries, and refuses
+a state that is marked with a newer cluster version. A narrower range of state machine versions stands for older or
+newer application code. A node that refuses to run is started again with the newest release and the full range, as an
+operator would do after reading the error.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from replog.apply.metadata import read_meta
+from replog.apply.versions import BASE_CLUSTER_VERSION, Records, read_versions
+from replog.state_machine import StateMachine, version_range
+
+from .options import HostOptions
+
+
+class Release:
+    """The code of one simulated node."""
+
+    def __init__(self, options: HostOptions, random: Random) -> None:
+        self._options, self._random = options, random
+        self.is_previous = False
+        """Whether the node runs the previous release of replog."""
+        self.machine_range = (1, 1)
+        """The ``min_version`` and the ``version`` of the node's state machine."""
+        self._declared = self.machine_range
+        self.has_refused = False
+        """Whether the last run stopped because its code lacked the version in force."""
+        self._is_first_start = True
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether a restart could bring newer code."""
+        return self.is_previous or self.machine_range[1] < self._declared[1]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the node has every version that the state machine declares."""
+        return self.machine_range == self._declared
+
+    def choose(self, machine: StateMachine, store: Records, *, is_founder: bool) -> None:
+        """Choose the code for the next start. The first start uses the oldest code.
+
+        Args:
+            is_founder: Whether the node has been a member from the start. Only those ever ran the previous release.
+        """
+        options, random = self._options, self._random
+        oldest, newest = self.machine_range = self._declared = version_range(machine)
+        is_first_start, self._is_first_start = self._is_first_start, False
+        has_refused, self.has_refused, self.is_previous = self.has_refused, False, False
+        if has_refused or not options.rollback_rate:
+            return
+        if is_first_start or random.random() < options.rollback_rate:
+            can_open = is_founder and read_meta(store).apply_version == BASE_CLUSTER_VERSION
+            self.is_previous = can_open and options.founding_version == BASE_CLUSTER_VERSION
+            self.machine_range = oldest, oldest
+        elif read_versions(store).machine == newest or random.random() < options.rollback_rate:
+            self.machine_range = random.choice((oldest, newest)), newest

@@ -12,9 +12,8 @@ import asyncio
 from datetime import timedelta
 from pathlib import Path
 
-from replog.recipes import Queue
-
 import replog
+from replog.recipes import Queue
 
 
 class Scheduler(replog.Service):

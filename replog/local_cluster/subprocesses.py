@@ -16,11 +16,25 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, Final
 
+import trio
+
 _PR_SET_PDEATHSIG: Final = 1
 _libc = ctypes.CDLL(None)
 _Starter = SimpleQueue[Callable[[], None]]
 """A queue of functions that the starter thread runs."""
 _starters: dict[int, _Starter] = {}
+
+
+class _Child(subprocess.Popen[bytes]):
+    """A child process whose ``poll`` is safe against Ctrl-C under trio.
+
+    ``Popen.poll`` takes a lock outside its ``try`` block. A ``KeyboardInterrupt`` at that point leaves the lock held,
+    and every later ``wait`` then blocks forever.
+    """
+
+    @trio.lowlevel.enable_ki_protection
+    def poll(self) -> int | None:
+        return super().poll()
 
 
 def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
@@ -29,7 +43,7 @@ def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
 
     def start() -> None:
         try:
-            started.set_result(subprocess.Popen(command, preexec_fn=_end_with_parent, **options))
+            started.set_result(_Child(command, preexec_fn=_end_with_parent, **options))
         except BaseException as error:
             started.set_exception(error)
 

@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trio
 
 from replog.local_cluster import start_child, subprocesses
 
@@ -113,3 +114,23 @@ def test_what_can_not_be_started_says_so() -> None:
     """As ``subprocess`` does."""
     with pytest.raises(FileNotFoundError):
         start_child(["/nowhere/at/all"])
+
+
+def test_ctrl_c_during_a_poll_does_not_block_later_waits() -> None:
+    """``Popen.poll`` holds a lock. If an interrupt leaked that lock, the cleanup would wait forever."""
+    child = start_child([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
+
+    def interrupt_after_acquire(_frame: object, event: str, function: object) -> None:
+        if event == "c_return" and getattr(function, "__name__", "") == "acquire":
+            sys.setprofile(None)
+            signal.raise_signal(signal.SIGINT)
+
+    async def poll() -> None:
+        sys.setprofile(interrupt_after_acquire)
+        child.poll()
+        await trio.lowlevel.checkpoint()
+
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(poll)
+    child.communicate(b"\n", timeout=60)
+    assert child.returncode == 0

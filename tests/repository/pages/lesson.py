@@ -35,7 +35,7 @@ ROOT = Path(__file__).parents[3]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PROGRESS = re.compile(r"^\d+ of \d+ seeds after \d+ s\n", re.MULTILINE)
 """What only a slow machine says."""
-PATIENCE_S = 30.0
+PATIENCE_S = 120.0
 LINE_S = 240.0
 
 

@@ -87,8 +87,8 @@ def test_a_link_that_is_dead_one_way_is_closed_by_the_end_that_hears_nothing(tmp
                 network.deafen(2, to=1)
                 await has_said(cluster, "n2", "peer_silent", "n1")
                 await has_said(cluster, "n1", "peer_disconnected", "n2")
-                network.heal()
                 before = peers_named(cluster, 1, "peer_connected").count("n2")
+                network.heal()
                 with trio.fail_after(DEADLINE_S):
                     while peers_named(cluster, 1, "peer_connected").count("n2") <= before:  # noqa: ASYNC110 - a log
                         await trio.sleep(0.05)

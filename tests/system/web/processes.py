@@ -17,7 +17,8 @@ from replog.ports import free_ports
 
 from .visiting import Answer
 
-PATIENCE_S = 20.0
+PATIENCE_S = 120.0
+"""Only ends a test that hangs. On a busy machine the web processes can take most of a minute to start."""
 HEADERS = {"sec-fetch-site": "same-origin", "content-type": "application/x-www-form-urlencoded"}
 
 

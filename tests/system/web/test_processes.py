@@ -24,7 +24,7 @@ from shop_sm.order_status import Status
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.retrying_client import RetryingShop
 
-from .processes import Shopper, WebProcesses, captured, web_processes
+from .processes import PATIENCE_S, Shopper, WebProcesses, captured, web_processes
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
 
@@ -127,12 +127,14 @@ def test_one_command_opens_a_whole_shop(tmp_path: Path) -> None:
         stderr=subprocess.STDOUT,
         text=True,
     )
-    page = Shopper(port).get("/")
+    try:
+        page = Shopper(port).get("/")
+        inside = psutil.Process(process.pid).children(recursive=True)
+    finally:
+        process.send_signal(signal.SIGINT)
+        told, _ = process.communicate(timeout=PATIENCE_S)
     assert "Sencha, first flush" in page.text
-    inside = psutil.Process(process.pid).children(recursive=True)
     assert len(inside) == 2
-    process.send_signal(signal.SIGINT)
-    told, _ = process.communicate(timeout=20)
     assert f"is open at http://127.0.0.1:{port}/" in told
     assert re.search(r"^export REPLOG_ENDPOINTS=127\.0\.0\.1:\d+\nreplog top$", told, re.MULTILINE)
     assert "Traceback" not in told

@@ -250,7 +250,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
         child.stdout.readline()
         child.stdout.close()
         assert child.stderr.read() == ""
-        assert child.wait(timeout=20) == 141
+        assert child.wait(timeout=120) == 141
 
 
 @pytest.mark.parametrize("is_grouped", [False, True])

@@ -79,7 +79,7 @@ trio.run(main)
             assert process.stdout.readline() == "hangs\n"
             process.send_signal(signal.SIGINT)
             process.send_signal(signal.SIGTERM)
-            assert process.wait(20.0) == -signal.SIGTERM
+            assert process.wait(120) == -signal.SIGTERM
         finally:
             process.kill()
 

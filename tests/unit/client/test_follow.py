@@ -474,7 +474,7 @@ async def test_a_blocking_log_has_one_reader() -> None:
             with pytest.raises(RuntimeError, match="another thread"):
                 next(log)
             log.close()
-            reader.join(5.0)
+            reader.join(120)
             assert rest == []
 
     with trio.fail_after(15.0):

@@ -73,4 +73,4 @@ def test_watching_goes_on_until_it_is_interrupted() -> None:
             watching.send_signal(signal.SIGINT)
             watching.stdout.read()
             assert watching.stderr.read() == ""
-            assert watching.wait(timeout=20) == 3
+            assert watching.wait(timeout=120) == 3

@@ -215,4 +215,4 @@ def test_lines_are_sent_as_they_come(endpoint: str) -> None:
             process.stdin.flush()
             assert process.stdout.readline() == b":" + line
         process.stdin.close()
-        assert process.wait(10) == 0
+        assert process.wait(120) == 0

@@ -45,6 +45,7 @@ _HOMES = {
     "Migration": "state_machine",
     "NodeId": "paxos.ballot",
     "NodeOptions": "config",
+    "BootstrapOptions": "config",
     "NodeStatus": "wire.status",
     "NotAllowed": "errors",
     "OutcomeUnknown": "errors",
@@ -89,6 +90,7 @@ _HOMES = {
     "get_node_status": "client",
     "invariant": "service.methods",
     "load_config": "config",
+    "config_from_environment": "config",
     "local_cluster": "local_cluster",
     "open_replica": "embedding",
     "query": "service.methods",
@@ -124,8 +126,10 @@ if TYPE_CHECKING:
     from .client import query_node as query_node
     from .client import request_leader_transfer as request_leader_transfer
     from .client.typed_calls import ClientView as ClientView
+    from .config import BootstrapOptions as BootstrapOptions
     from .config import NodeOptions as NodeOptions
     from .config import ReplicaConfig as ReplicaConfig
+    from .config import config_from_environment as config_from_environment
     from .config import load_config as load_config
     from .embedding import EmbeddedReplica as EmbeddedReplica
     from .embedding import Term as Term

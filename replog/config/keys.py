@@ -9,6 +9,7 @@ import attrs
 
 from replog.apply.sessions import SessionOptions
 from replog.net.tls.credentials import TlsOptions
+from replog.node.bootstrap_options import BootstrapOptions
 from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig, TransportOptions
 from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
@@ -23,6 +24,7 @@ TABLES: Final[Mapping[str, type]] = {
     "tls": TlsOptions,
     "node": NodeOptions,
     "admin": AdminOptions,
+    "bootstrap": BootstrapOptions,
 }
 """The options class for each table of the configuration file."""
 

@@ -12,7 +12,7 @@ import os
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import cattrs
 
@@ -24,6 +24,9 @@ from replog.storage.datadir.create import path_of
 
 from .keys import TABLES, environment_variables, settings
 from .validation import converter, problems
+
+ENVIRONMENT_SOURCE: Final = "REPLOG_... variables"
+"""What an error names as the origin of a missing setting if there is no file."""
 
 
 def load_config(path: str | Path, overrides: Mapping[str, object] = {}) -> ReplicaConfig:
@@ -42,7 +45,20 @@ def load_config(path: str | Path, overrides: Mapping[str, object] = {}) -> Repli
         ConfigError: The file cannot be read, or a setting is unknown, missing or invalid. The message has one line per
             problem, with its origin, its key and a fix.
     """
-    return load_with_origins(path, overrides)[0]
+    return load_with_origins(path_of(path, "path"), overrides)[0]
+
+
+def config_from_environment(overrides: Mapping[str, object] = {}) -> ReplicaConfig:
+    """Build a replica's configuration from the ``REPLOG_...`` environment variables and ``overrides``, without a file.
+
+    Args:
+        overrides: Settings by key, as for ``load_config``.
+
+    Raises:
+        TypeError: ``overrides`` is not a mapping.
+        ConfigError: A setting is missing or invalid.
+    """
+    return load_with_origins(None, overrides)[0]
 
 
 def setting_origins(path: Path) -> dict[str, str]:
@@ -50,19 +66,27 @@ def setting_origins(path: Path) -> dict[str, str]:
     return load_with_origins(path)[1]
 
 
-def load_with_origins(path: str | Path, overrides: Mapping[str, object] = {}) -> tuple[ReplicaConfig, dict[str, str]]:
-    """Return the configuration and the origins of its settings. The file is read only once, so it may be a pipe."""
-    path = path_of(path, "path")
+def load_with_origins(
+    path: str | Path | None, overrides: Mapping[str, object] = {}
+) -> tuple[ReplicaConfig, dict[str, str]]:
+    """Return the configuration and the origins of its settings. The file, if any, is read once and may be a pipe."""
+    path = None if path is None else path_of(path, "path")
     if not isinstance(overrides, Mapping):
         raise TypeError(f"overrides must be a mapping, like {{'bind': '0.0.0.0:7101'}}, not {overrides!r:.100}")
-    file = _read_file(path)
+    file = {} if path is None else _read_file(path)
     origins = _origins_in(file, str(path))
     _merge(file, _from_environment(os.environ, origins))
     _merge(file, _from_overrides(overrides, origins))
+    if path is None and "data_dir" not in file:
+        raise ConfigError(
+            "there is no configuration; name a file, like --config replica.toml, or set REPLOG_DATA_DIR and the "
+            "other settings as environment variables (see docs/operate/containers.md)."
+        )
     try:
         return converter().structure(file, ReplicaConfig), origins
     except cattrs.BaseValidationError as error:
-        raise ConfigError("\n".join(problem.line(origins, str(path)) for problem in problems(error))) from None
+        source = str(path or ENVIRONMENT_SOURCE)
+        raise ConfigError("\n".join(problem.line(origins, source) for problem in problems(error))) from None
 
 
 # --- where values come from --------------------------------------------------------------------------------
@@ -119,7 +143,7 @@ def _from_environment(environment: Mapping[str, str], origins: dict[str, str]) -
 
 def _parsed(text: str, kind: Any, variable: str) -> object:
     """Parse an environment variable's value. Text that does not parse is returned as is, for validation to report."""
-    if kind in (str, Path):
+    if kind in (str, Path, tuple[str, ...]):
         return text
     if kind == dict[NodeId, str]:
         return _members(text, variable)

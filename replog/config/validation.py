@@ -19,6 +19,7 @@ import cattrs
 from cattrs import ClassValidationError, ForbiddenExtraKeysError
 from cattrs.gen import make_dict_structure_fn, override
 
+from replog.node.bootstrap_options import as_entries
 from replog.node.interface.authorization import Role, rules_checked
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId, parse_node
@@ -41,6 +42,7 @@ def converter() -> cattrs.Converter:
     strict.register_structure_hook(Path, _path)
     strict.register_structure_hook_func(lambda kind: kind == dict[NodeId, str], _members)
     strict.register_structure_hook_func(lambda kind: kind == dict[str, frozenset[Role]], _access)
+    strict.register_structure_hook_func(lambda kind: kind == tuple[str, ...], lambda value, _kind: as_entries(value))
     for kind in (*TABLES.values(), ReplicaConfig):
         strict.register_structure_hook(kind, _table(strict, kind))
     return strict
@@ -81,6 +83,8 @@ def _members(value: object, _kind: object) -> dict[NodeId, str]:
         if node in members:
             raise TypeError(f"names n{node} twice; name each node once")
         members[node] = address
+    if not members:
+        raise TypeError('is empty; name every node, like n1 = "10.0.0.1:7101"')
     return dict(sorted(members.items()))
 
 
@@ -132,7 +136,6 @@ def _bound(validator: Any) -> str:
 
 _MISSING: Final = {
     "data_dir": 'data_dir is missing; name a directory that `replog init` formatted: data_dir = "/var/lib/replog".',
-    "members": 'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}.',
 }
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -14,11 +14,14 @@ import attrs
 import trio
 
 from replog.admin_http.listener import AdminListener
-from replog.admin_http.routes import Routes, is_name_of_this_machine
+from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
+from replog.bootstrap.blank_start import BlankStart
+from replog.bootstrap.upkeep import check_identity, configured_addresses, keep_membership
 from replog.client.admin.status_poll import ask_part, look, report_fields
 from replog.errors import ConfigError, Lacking, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error
 from replog.net.tls.credentials import Credentials
+from replog.node.event_log import EventLog, SteadyLog
 from replog.node.monitoring.admin_source import AdminSource
 from replog.node.recording.recorder import Recorder
 from replog.node.server import Node, unwrapped
@@ -28,16 +31,20 @@ from replog.node.transport.authentication import TlsPolicy
 from replog.node.transport.bind_checks import check_exposure, unreachable_reason
 from replog.paxos.ballot import node_name
 from replog.process.fork import close_descriptor, own
+from replog.process.logger import Logger
 from replog.process.resources import lacking, small_limits
 from replog.state_machine import StateMachine
+from replog.storage.datadir.candidate import is_blank, open_candidate, remove_candidate_file
 from replog.storage.datadir.create import cluster_bytes
 from replog.storage.datadir.genesis import copy_genesis_to_state
 from replog.storage.datadir.known_peers import KnownPeers
-from replog.storage.datadir.layout import Identity, open_directory
+from replog.storage.datadir.layout import Identity, formatting, open_directory
 from replog.storage.state.environment import remove_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address
 from replog.wire.principal import identity_mismatch
+
+log = Logger(__name__)
 
 ADMIN_TIMEOUT_S: Final = 1.0
 """The status page shows a node as unreachable if its status takes longer than this."""
@@ -54,6 +61,7 @@ async def run_replica(
 
     Args:
         config: The replica's settings. Its ``data_dir`` must be formatted by ``format_directory`` or ``replog init``.
+            In bootstrap mode it may be empty, and the replica starts once it has founded or joined the cluster.
         machine: An instance of the state machine. All members must use the same class.
         recorder: Records an execution trace that ``replog sim --replay-record`` can replay.
         task_status: Used by ``nursery.start``, which returns once the replica is listening.
@@ -74,34 +82,68 @@ async def run_replica(
     check_arguments(config, machine)
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError("run_replica must run under trio. In an asyncio program, use replog.open_replica.")
+    if config.bootstrap.is_enabled:
+        await _format_if_blank(config)
     with _opened_node(config, machine, recorder) as node:
         listeners = await _listen(node)
         sockets = _ListeningSockets(listeners)
         try:
-            async with _admin_listener(node):
+            async with _node_admin_listener(node), trio.open_nursery() as nursery:
+                if config.bootstrap.is_enabled:
+                    nursery.start_soon(keep_membership, node)
                 await node.run(listeners, _Started(node, task_status))
+                nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise unwrapped(group) from None
         finally:
             sockets.close()
 
 
-@asynccontextmanager
-async def _admin_listener(node: Node) -> AsyncIterator[None]:
-    """Run the admin HTTP listener alongside the node, if configured. Errors in the listener do not stop the node."""
-    address = node.config.admin.address
-    if address is None:
-        yield
-        return
-    host, port = split_address(f"{address}1") if address.endswith(":0") else split_address(address)
+async def _format_if_blank(config: ReplicaConfig) -> None:
+    """Found or join the cluster if the data directory is blank. Answer peers and health probes until then."""
+    with formatting(config.data_dir):
+        if not is_blank(config.data_dir):
+            return
+    label, trust = config.bootstrap.own_label, TlsPolicy(config.tls)
+    check_label_certificate(trust.credentials, config)
+    events = SteadyLog(log.bind(label=label))
+    with open_candidate(config.data_dir, label) as directory:
+        start = BlankStart(config, directory, trust, events)
+        listeners = await _bound(label, config.bind or config.bootstrap.own_address)
+        sockets = _ListeningSockets(listeners)
+        try:
+            check_exposure(label, sorted({listener.socket.getsockname()[0] for listener in listeners}), config)
+            async with _admin_listener(config, start.listener, events), trio.open_nursery() as nursery:
+                nursery.start_soon(start.listener.run, listeners)
+                await start.run()
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            raise unwrapped(group) from None
+        finally:
+            sockets.close()
 
+
+def _node_admin_listener(node: Node) -> AbstractAsyncContextManager[None]:
     def on_listening(at: str) -> None:
         node.admin_address = at
 
     trust = node.transport.trust
     source = AdminSource(node, partial(_ask_all, trust), partial(_ask_history, trust))
+    return _admin_listener(node.config, source, node.log, on_listening)
+
+
+@asynccontextmanager
+async def _admin_listener(
+    config: ReplicaConfig, source: Source, events: EventLog, on_listening: Callable[[str], None] = lambda _at: None
+) -> AsyncIterator[None]:
+    """Run the admin HTTP listener during the block, if configured. Errors in the listener do not end the block."""
+    address = config.admin.address
+    if address is None:
+        yield
+        return
+    host, port = split_address(f"{address}1") if address.endswith(":0") else split_address(address)
     routes = Routes(source, is_local=is_name_of_this_machine(host))
-    listener = AdminListener(routes, node.log)
+    listener = AdminListener(routes, events)
     own(listener)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listener.run, host, 0 if address.endswith(":0") else port, on_listening)
@@ -177,10 +219,17 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         state_store = LmdbStateStore.open(directory.state_path)
         stack.callback(state_store.close)
         copy_genesis_to_state(config.data_dir, state_store)
-        node = Node(config, machine, log_store, state_store, KnownPeers(config.data_dir), recorder=recorder)
+        with formatting(config.data_dir):
+            remove_candidate_file(config.data_dir)
+        peers = KnownPeers(config.data_dir)
+        if config.bootstrap.is_enabled:
+            check_identity(config, log_store.identity)
+            config = attrs.evolve(config, members=configured_addresses(config, log_store.identity, peers.incarnations))
+        node = Node(config, machine, log_store, state_store, peers, recorder=recorder)
         stack.callback(node.log_port.close)  # Needed if the node fails before it starts running.
         _check_members(node)
-        check_certificate(node.transport.trust.credentials, node.identity, config.data_dir)
+        own_address = node.driver.peer_handler.address_book.own_address
+        check_certificate(node.transport.trust.credentials, node.identity, config.data_dir, own_address)
         for reason in small_limits(log_store.file_bytes + state_store.file_bytes):
             node.log.warning("limit_too_small", reason=reason)
         try:
@@ -205,12 +254,12 @@ def _check_members(node: Node) -> None:
         raise ConfigError(f"{node_name(node.node)} has no address to listen on: set bind, like 0.0.0.0:7101.")
 
 
-def check_certificate(credentials: Credentials | None, identity: Identity, directory: Path) -> None:
+def check_certificate(credentials: Credentials | None, identity: Identity, directory: Path, address: str = "") -> None:
     """Raise ``ConfigError`` if the certificate is for another node or cluster, because the peers would reject it."""
     if credentials is None:
         return
     own = credentials.own
-    if why := identity_mismatch(own.principal, identity.node):
+    if why := identity_mismatch(own.principal, identity.node, identity.incarnation, [address]):
         raise ConfigError(
             f"[tls] wrong certificate: the data directory {directory} belongs to {node_name(identity.node)}, but {why}."
         )
@@ -218,6 +267,18 @@ def check_certificate(credentials: Credentials | None, identity: Identity, direc
         raise ConfigError(
             f"[tls] the certificate is for cluster {own.cluster}, and {directory} belongs to {identity.cluster.hex()}; "
             f"create a CA for that cluster: replog cert ca DIR --cluster {identity.cluster.hex()}"
+        )
+
+
+def check_label_certificate(credentials: Credentials | None, config: ReplicaConfig) -> None:
+    """Raise ``ConfigError`` unless the certificate names the label and the cluster that a blank node will get."""
+    if credentials is None:
+        return
+    own, label, cluster = credentials.own, config.bootstrap.own_label, config.bootstrap.cluster
+    if own.principal.label != label or cluster_bytes(own.cluster) != cluster_bytes(cluster):
+        raise ConfigError(
+            f"[tls] wrong certificate: it is for {own}, but a node with an empty data directory needs one for its "
+            f"label, node/{label} of {cluster}; issue it with `replog cert node DIR {label}`."
         )
 
 
@@ -241,7 +302,7 @@ async def _listen(of: Node) -> Sequence[trio.SocketListener]:
     Raises:
         ConfigError: The listeners would accept unauthenticated remote clients, and ``insecure`` is not set.
     """
-    listeners = await _bound(of) if of.address else []
+    listeners = await _bound(node_name(of.node), of.address) if of.address else []
     hosts = sorted({listener.socket.getsockname()[0] for listener in listeners})
     try:
         told = check_exposure(node_name(of.node), hosts, of.config)
@@ -259,19 +320,18 @@ async def _listen(of: Node) -> Sequence[trio.SocketListener]:
     return listeners
 
 
-async def _bound(of: Node) -> Sequence[trio.SocketListener]:
-    node, address = of.node, of.address
+async def _bound(name: str, address: str) -> Sequence[trio.SocketListener]:
     host, port = split_address(address)
     try:
         # "::" means all IPv6 and IPv4 addresses.
         return await trio.open_tcp_listeners(port, host=None if host == "::" else host, backlog=512)
     except socket.gaierror as error:
         # The DNS record may not exist yet.
-        unknown = Unavailable(f"{node_name(node)} can't listen on {address}: {describe_dns_error(error)}.")
+        unknown = Unavailable(f"{name} can't listen on {address}: {describe_dns_error(error)}.")
         unknown.add_note("restart the node once the host name resolves, or set bind to another address.")
         raise unknown from error
     except OSError as error:
-        what = f"{node_name(node)} can't listen on {address}"
+        what = f"{name} can't listen on {address}"
         if step := _TRANSIENT_BIND_ADVICE.get(error.errno or 0, ""):
             raise Lacking(f"{what}: {error.strerror}; {step}, then start the node again.") from error
         exhausted = error.errno not in _PERMANENT_BIND_ADVICE and lacking(what, error)

@@ -88,7 +88,7 @@ def check_cluster(directory: Path, owner: Identity, status: NodeStatus) -> None:
             f"{directory} belongs to cluster {owner.cluster.hex()}, not {status.cluster_id}; use another directory."
         )
     own = Lineage.of(read_genesis_of(directory), owner.membership)
-    theirs = Lineage.of(bytes.fromhex(status.genesis), _membership(members_of(status)))
+    theirs = Lineage.of(bytes.fromhex(status.genesis), membership_of(members_of(status)))
     if refusal := theirs.refusal_of(parse_node(status.node), owner.node, own):
         raise Refused(f"{directory} cannot join this cluster: {refusal}.")
 
@@ -108,10 +108,10 @@ def _formatted(directory: Path, status: NodeStatus, members: Members) -> tuple[I
     if found is not None:
         return found, False
     node, cluster = parse_node(members.next_node), bytes.fromhex(status.cluster_id)
-    return format_directory(directory, node=node, cluster=cluster, membership=_membership(members)), True
+    return format_directory(directory, node=node, cluster=cluster, membership=membership_of(members)), True
 
 
-def _membership(members: Members) -> Membership:
+def membership_of(members: Members) -> Membership:
     """Return the initial membership of a joining node: the current members, which do not include that node yet."""
     described = [
         Member(
@@ -236,7 +236,7 @@ async def rejoin_directory(
         for left in reversed(range(ATTEMPTS_MAX)):
             members, genesis = await _members_of(client, rejoining, deadline_s)
             if rejoining.becoming is None or _is_taken(rejoining.identity, members):
-                rejoining.note(parse_node(members.next_node), _membership(members))
+                rejoining.note(parse_node(members.next_node), membership_of(members))
             try:
                 members = await _exchanged(client, rejoining, address, members, deadline_s, is_witness=is_witness)
                 break
@@ -246,7 +246,7 @@ async def rejoin_directory(
                     raise
         becoming = rejoining.becoming
         assert becoming is not None
-        identity = rejoining.become(_membership(members), genesis)
+        identity = rejoining.become(membership_of(members), genesis)
     return Rejoined(identity=identity, members=members, was=node_name(becoming.was), was_voter=becoming.was_voter)
 
 

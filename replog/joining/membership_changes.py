@@ -9,6 +9,7 @@ A removed node is reported as safe to wipe only after a quorum of the remaining 
 from __future__ import annotations
 
 import math
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 
 import anyio
@@ -19,6 +20,7 @@ from replog.client.members import LOST_TO_ANOTHER
 from replog.errors import ChangeRefused, ConfigError, OutcomeUnknown, Refused, Unavailable
 from replog.paxos.ballot import parse_node
 from replog.paxos.effects import NoChangeCode as Code
+from replog.paxos.labels import RANDOM_BYTES, has_label, is_label, labelled_incarnation
 from replog.wire.status import NodeStatus
 
 ATTEMPTS_MAX = 5
@@ -36,6 +38,7 @@ class Plan:
         gone: The nodes that the change removes.
         witnesses: New nodes that keep the log but no state.
         is_news: Whether the plan adds addresses to the log that the queried node knows only from its configuration.
+        incarnations: The data directory ids of new nodes, in hex.
     """
 
     voters: tuple[str, ...]
@@ -44,6 +47,7 @@ class Plan:
     gone: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
     is_news: bool = False
+    incarnations: dict[str, str] = attrs.field(factory=dict)
 
     def is_so(self, members: Members) -> bool:
         """Return whether ``members`` already is the planned membership, so that no change is needed."""
@@ -106,6 +110,7 @@ async def submit_change(
                 planned.voters,
                 planned.learners,
                 addresses=planned.addresses,
+                incarnations=planned.incarnations,
                 witnesses=planned.witnesses,
                 if_version=if_version or before.version,
                 is_dry_run=is_dry_run,
@@ -196,8 +201,12 @@ async def _leader_status(client: Client, deadline_s: float) -> NodeStatus | None
 # --- plans ---
 
 
-def adding(node: str, address: str, *, is_witness: bool = False) -> Planner:
-    """Plan to add a learner. If ``node`` is empty, use the learner at ``address`` or else the next free node id."""
+def adding(node: str, address: str, *, is_witness: bool = False, label: str = "") -> Planner:
+    """Plan to add a learner. If ``node`` is empty, use the learner at ``address`` or else the next free node id.
+
+    A learner with a ``label`` is a placeholder: no directory has its id, and the node with that label replaces it.
+    """
+    placeholder = labelled_incarnation(label, secrets.token_bytes(RANDOM_BYTES)).hex()
 
     def plan(members: Members) -> Plan:
         known = [name for name in members.learners if members.addresses.get(name) == address]
@@ -209,7 +218,11 @@ def adding(node: str, address: str, *, is_witness: bool = False) -> Planner:
                 "moves it."
             )
         learners = members.learners if name in members.voters else (*members.learners, name)
-        return Plan(members.voters, learners, {name: address}, witnesses=(name,) if is_witness else ())
+        if label and (taken := _without(labelled(members, label), name)):
+            raise ConfigError(f"cannot add {label}: {taken[0]} has that label, so its node can join as it is.")
+        incarnations = {name: placeholder} if label and name not in members.addresses else {}
+        witnesses = (name,) if is_witness else ()
+        return Plan(members.voters, learners, {name: address}, witnesses=witnesses, incarnations=incarnations)
 
     return plan
 
@@ -226,11 +239,15 @@ def promoting(*nodes: str) -> Planner:
 
 
 def removing(node: str) -> Planner:
-    """Plan to remove a node permanently."""
+    """Plan to remove a node permanently. If ``node`` is a label, remove every member that has it."""
 
     def plan(members: Members) -> Plan:
-        check_known(members, node)
-        return Plan(_without(members.voters, node), _without(members.learners, node), gone=(node,))
+        if not is_label(node):
+            check_known(members, node)
+        gone = labelled(members, node) if is_label(node) else (node,)
+        if not gone:
+            raise ConfigError(f"no member has the label {node}; `replog member list` shows whether it is already gone.")
+        return Plan(_without(members.voters, *gone), _without(members.learners, *gone), gone=gone)
 
     return plan
 
@@ -267,6 +284,15 @@ def moving(addresses: Mapping[str, str]) -> Planner:
         return Plan(members.voters, members.learners, dict(addresses), is_news=is_news)
 
     return plan
+
+
+def labelled(members: Members, label: str) -> tuple[str, ...]:
+    """Return the names of the members that have ``label``."""
+    return tuple(
+        name
+        for name in (*members.voters, *members.learners)
+        if has_label(label, bytes.fromhex(members.incarnations.get(name, "")), [members.addresses.get(name, "")])
+    )
 
 
 def _check_member(members: Members, node: str, advice: str = " Add a new node with `replog join` first.") -> None:

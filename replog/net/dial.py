@@ -141,7 +141,9 @@ async def _handshake(
         link.write(encode_frame(Kind.HELLO, Hello(cluster, 0, b"", name, profile=CLIENT_PROFILE)))
         frames = await link.receive()
         welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
-        if not welcome.refusal and (why := identity_mismatch(link.principal, NodeId(welcome.node))):
+        advertised = [address for node, address in welcome.members if node == welcome.node]
+        why = identity_mismatch(link.principal, NodeId(welcome.node), welcome.incarnation, advertised)
+        if why and not welcome.refusal:
             raise Untrusted(why)
     except BaseException:
         link.close()

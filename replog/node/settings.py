@@ -18,6 +18,7 @@ from replog.paxos.options import PaxosOptions
 from replog.storage.log.space import LogLimits
 from replog.wire.addresses import check_address, check_member_address
 
+from .bootstrap_options import BootstrapOptions
 from .interface.authorization import Role, rules_checked
 
 KIB: Final = 2**10
@@ -237,8 +238,6 @@ def _check_text(_config: object, attribute: attrs.Attribute[Any], value: Any) ->
 
 
 def _check_members(_config: object, _attribute: object, members: Mapping[NodeId, str]) -> None:
-    if not members:
-        raise ValueError('members is empty; name every node, like n1 = "10.0.0.1:7101".')
     for node, address in members.items():
         try:
             check_member_address(address)
@@ -276,9 +275,10 @@ class ReplicaConfig:
 
     Args:
         data_dir: A directory formatted by ``replog init`` or ``format_directory``, as a str or ``pathlib.Path``. It is
-            made absolute, so changing the working directory later has no effect.
+            made absolute, so changing the working directory later has no effect. In bootstrap mode it may be empty.
         members: The nodes to contact first, as ``{"n1": "host:port", ...}``; a key may also be a ``NodeId``. Peers and
             clients use these addresses unless the log records others. A founding member must list all founders.
+            It is required unless ``bootstrap`` is set.
         bind: The ``host:port`` to listen on. The default is this node's address in ``members``, or else in the log.
         state_machine: The state machine as ``module:Class``. Only ``replog serve`` needs it.
         code_fingerprint: Identifies this node's code, such as a commit hash or an image digest. It must change whenever
@@ -287,7 +287,7 @@ class ReplicaConfig:
         access: The roles of each client identity, such as ``{"client/shop-*": ("read", "write")}``. If it is empty,
             every client may read and write, and ``client/admin`` and clients without TLS have all roles.
         paxos, sessions: Settings that must be the same on all members of a cluster.
-        log, transport, tls, node, admin: Settings that may differ between nodes.
+        log, transport, tls, node, admin, bootstrap: Settings that may differ between nodes.
 
     Raises:
         TypeError: A setting has the wrong type.
@@ -295,7 +295,7 @@ class ReplicaConfig:
     """
 
     data_dir: Path = attrs.field(converter=_as_path)
-    members: dict[NodeId, str] = attrs.field(converter=_by_node, validator=_check_members)
+    members: dict[NodeId, str] = attrs.field(factory=dict, converter=_by_node, validator=_check_members)
     bind: str = attrs.field(default="", validator=[_check_text, _check_bind])
     state_machine: str = attrs.field(default="", validator=[_check_text, _check_state_machine])
     code_fingerprint: str = attrs.field(default="", validator=[_check_text, _check_code_fingerprint], kw_only=True)
@@ -308,8 +308,13 @@ class ReplicaConfig:
     tls: TlsOptions = attrs.field(factory=TlsOptions, validator=_check_kind)
     node: NodeOptions = attrs.field(factory=NodeOptions, validator=_check_kind)
     admin: AdminOptions = attrs.field(factory=AdminOptions, validator=_check_kind)
+    bootstrap: BootstrapOptions = attrs.field(factory=BootstrapOptions, validator=_check_kind)
 
     def __attrs_post_init__(self) -> None:
+        if not (self.members or self.bootstrap.is_enabled):
+            raise ValueError(
+                'members is missing; name every node, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}'
+            )
         batch_bytes_max = self.paxos.batch_bytes_max
         if self.node.command_bytes_max >= batch_bytes_max:
             raise ValueError(

@@ -28,8 +28,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.errors import ConfigError, Refused
 from replog.net.tls.certificate import identity_uri
-from replog.net.tls.credentials import FOLDER_FILES, check_key
+from replog.net.tls.credentials import FOLDER_FILES, certificate_in, check_key
 from replog.paxos.ballot import NODE_MAX
+from replog.paxos.labels import is_label
 from replog.storage.files.atomic import write_durably
 
 from .ca_directory import (
@@ -125,6 +126,7 @@ class Authority:
             ConfigError: ``name`` is invalid for this kind of holder, or the CA has expired.
         """
         _check_name(kind, name)
+        self._check_kind(kind, name)
         if self.valid_until <= datetime.now(UTC):
             raise ConfigError(
                 f"the certificate authority in {self.folder} expired on {self.valid_until:%Y-%m-%d}; "
@@ -147,6 +149,15 @@ class Authority:
         write_durably(folder / FOLDER_FILES["key"], _key_bytes(key))
         write_durably(folder / FOLDER_FILES["certificate"], _pem([certificate]))
         return folder
+
+    def _check_kind(self, kind: str, name: str) -> None:
+        """Raise ``ConfigError`` if a label's certificate would overwrite a client's, or the reverse."""
+        try:
+            holder = certificate_in(str(self.folder / name / FOLDER_FILES["certificate"])).principal
+        except ConfigError:  # there is no usable certificate to lose
+            return
+        if holder.name == name and holder.kind != kind:
+            raise ConfigError(f"{self.folder / name} holds the certificate of {holder}; give the {kind} another name.")
 
     def begin_replacement(self, *, days: int = AUTHORITY_DAYS) -> None:
         """Start a CA rotation: create a new CA that signs from now on. Both CAs are trusted until ``retire``.
@@ -199,8 +210,11 @@ def _command(name: str, folder: Path) -> str:
 
 
 def _check_name(kind: str, name: str) -> None:
-    if kind == "node" and not (_NODE.fullmatch(name) and len(name) < 12 and int(name[1:]) < NODE_MAX):
-        raise ConfigError(f"{name!r:.100} is not a node name; nodes are called n1, n2 and so on.")
+    is_node_id = _NODE.fullmatch(name) and len(name) < 12 and int(name[1:]) < NODE_MAX
+    if kind == "node" and not (is_node_id or is_label(name)):
+        raise ConfigError(
+            f"{name!r:.100} is not a node name; nodes are called n1, n2 and so on, or have a label like web-0."
+        )
     if kind == "client" and (_NODE.fullmatch(name) or name[:1] in ("", ".", "-")):
         raise ConfigError(
             f"{name!r:.100} is not a valid client name; start with a letter, and avoid node names such as n1."

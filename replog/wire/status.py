@@ -196,6 +196,9 @@ class NodeStatus:
         next_node: The lowest node name that no member has ever used.
         incarnations: Each member's incarnation (data directory id) according to the log, in hex.
         met: The data directory id that this node has recorded for each peer. It refuses any other id.
+        label: The node's label in bootstrap mode, or empty.
+        retired: The data directory ids of removed members whose label no member has. Such a label does not join again
+            by itself.
         addressed: The members whose address is stored in the log. The other addresses come from local configuration.
         removed: The most recent node names that are used up and belong to no member.
         may_wipe_removed: Whether this node leads and a quorum of voters follows the newest membership, so that removed
@@ -295,6 +298,8 @@ class NodeStatus:
     events: list[ToldEvent] = attrs.field(factory=list)
     is_reformatted: bool = False
     awaited_peers: list[str] = attrs.field(factory=list)
+    label: str = ""
+    retired: dict[str, str] = attrs.field(factory=dict)
 
 
 def format_span(span_ms: float) -> str:

@@ -21,6 +21,7 @@ LAYERS = (
     ("client", "node", "pki"),
     ("testing",),
     ("backup", "config", "joining", "sim"),
+    ("bootstrap",),
     ("embedding",),
     ("blocking",),
     ("local_cluster", "recipes"),

@@ -92,7 +92,8 @@ def node(
 
     Args:
         directory: The CA directory.
-        names: The node names. An existing certificate is replaced.
+        names: The node names. For nodes in bootstrap mode, give their labels, such as web-0: such a certificate stays
+            valid when the node is replaced. An existing certificate is replaced.
     """
     _issue(directory, [("node", name) for name in names], days, is_json=json)
 
@@ -271,6 +272,8 @@ def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_
     import trio
 
     from replog.client import Members, connect
+    from replog.joining.membership_changes import labelled
+    from replog.paxos.labels import is_label
 
     shown = next((row.holder.folder for row in rows if not row.problem), None)
     if shown is None:
@@ -286,9 +289,12 @@ def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_
         return [f"cannot query the cluster: {error}"]
     belong = {*members.voters, *members.learners}
     have = {row.holder.certificate.principal.name for row in rows if row.holder.certificate.principal.kind == "node"}
-    non_members = [f"{name} has a certificate but is not a member" for name in sorted(have - belong)]
+    covered = {name: {*labelled(members, name)} if is_label(name) else {name} & belong for name in sorted(have)}
+    non_members = [f"{name} has a certificate but is not a member" for name, nodes in covered.items() if not nodes]
     return non_members + [
-        f"{name} is a member and has no certificate here" for name in sorted(belong - have) if is_whole
+        f"{name} is a member and has no certificate here"
+        for name in sorted(belong.difference(*covered.values()))
+        if is_whole
     ]
 
 

@@ -30,6 +30,7 @@ from replog.joining.membership_changes import (
     wait_until_retired,
 )
 from replog.paxos.ballot import node_name, parse_node
+from replog.paxos.labels import check_label, is_label
 from replog.wire.addresses import check_member_address
 
 if TYPE_CHECKING:
@@ -87,6 +88,7 @@ def add(
     /,
     *,
     witness: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
+    label: Annotated[str, Parameter(metavar="LABEL", show_default=False)] = "",
     dry_run: DryRun = False,
     if_version: IfVersion = None,
     endpoints: Endpoints = DEV_ENDPOINTS,
@@ -102,9 +104,15 @@ def add(
     Args:
         member: The node's address and, optionally, its name. The name defaults to the next unused one.
         witness: Add a witness, which stores the log but no state. It can vote but never leads.
+        label: Let the node with this label, which runs in bootstrap mode, join again after it was removed. That node
+            takes the learner's place and becomes a voter by itself.
     """
+    try:
+        label = label and check_label(label)
+    except ValueError as error:
+        raise ConfigError(f"--label: {error}.") from None
     _run(
-        adding(*_named_address(member), is_witness=witness),
+        adding(*_named_address(member), is_witness=witness, label=label),
         endpoints,
         timeout,
         if_version,
@@ -149,9 +157,10 @@ def remove(
     Example: `replog member remove n3`
 
     Args:
-        node: The node to remove. Its name is never reused.
+        node: The node to remove, by name or by label, such as web-3. Its name is never reused.
     """
-    _run(removing(_node(node)), endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json)
+    plan = removing(node if is_label(node) else _node(node))
+    _run(plan, endpoints, timeout, if_version, is_dry_run=dry_run, is_json=json)
 
 
 def replace(

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from replog.storage.datadir.layout import Identity
 
 
-def check(file: Annotated[Path, Parameter(metavar="FILE")], /, *, json: AsJson = False) -> int:
+def check(file: Annotated[Path | None, Parameter(metavar="FILE")] = None, /, *, json: AsJson = False) -> int:
     """Validate a configuration file, and print every setting with its effective value and its origin.
 
     Exits with code 2 if a setting is invalid or `replog serve` would not start on this host. Likely mistakes are
@@ -62,22 +62,46 @@ def check(file: Annotated[Path, Parameter(metavar="FILE")], /, *, json: AsJson =
     Example: `replog config check replica.toml`
 
     Args:
-        file: The configuration file, as for `replog serve --config`.
+        file: The configuration file, as for `replog serve --config`. Without one, only the REPLOG_... variables count.
     """
     from replog.config import load_with_origins, setting_values
 
     config, origins = load_with_origins(file)
     values = setting_values(config)
-    unknown = unknown_hosts([*config.members.values(), *([config.bind] if config.bind else ())])
+    config = _with_founders(config)
+    unknown = unknown_hosts(filter(None, [*config.members.values(), _own_address(config)]))
     problems, warnings = list(problems_with(file, config, unknown)), list(warnings_about(config, unknown))
     if json:
         settings = {
             key: {"value": value, "origin": origins.get(key, "default")} for key, value in plain(values).items()
         }
-        print_json({"file": str(file), "settings": settings, "problems": problems, "warnings": warnings})
+        print_json({"file": str(file or ""), "settings": settings, "problems": problems, "warnings": warnings})
     else:
         _print(plain(values), origins, problems, warnings)
     return ExitCode.USAGE if problems else ExitCode.OK
+
+
+def _with_founders(config: ReplicaConfig) -> ReplicaConfig:
+    """Return ``config`` with the members that a node in bootstrap mode would derive from its founders."""
+    import attrs
+
+    from replog.bootstrap.upkeep import configured_addresses
+
+    if config.bootstrap.is_enabled and (identity := _own_identity(config)):
+        founders = {member.node: member.incarnation for member in _membership(config, identity).described}
+        return attrs.evolve(config, members=configured_addresses(config, identity, founders))
+    return config
+
+
+def _is_candidate(config: ReplicaConfig) -> bool:
+    """Return whether the node would start by founding or joining its cluster."""
+    from contextlib import suppress
+
+    from replog.storage.datadir.candidate import is_blank
+
+    with suppress(OSError):  # _about_directory reports it
+        return config.bootstrap.is_enabled and is_blank(config.data_dir)
+    return False
 
 
 def _print(values: dict[str, Any], origins: dict[str, str], problems: list[str], warnings: list[str]) -> None:
@@ -105,6 +129,8 @@ def _text(value: object) -> str:
     match value:
         case dict():
             return ", ".join(f"{name}={_text(one)}" for name, one in value.items()) or "-"
+        case tuple():
+            return ", ".join(value) or "-"
         case list():
             return "+".join(value) or "-"
         case int() if not isinstance(value, bool):
@@ -114,12 +140,13 @@ def _text(value: object) -> str:
     return str(value)
 
 
-def problems_with(file: Path, config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
+def problems_with(file: Path | None, config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterator[str]:
     """Yield the problems that would prevent the node from starting on this host.
 
     ``unknown`` maps each address whose DNS lookup failed to the reason.
     """
-    yield from _about_directory(config)
+    if not _is_candidate(config):
+        yield from _about_directory(config)
     yield from _about_state_machine(file, config)
     yield from _about_certificate(config)
     own = _own_address(config)
@@ -146,6 +173,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
 
 
 def _about_directory(config: ReplicaConfig) -> Iterator[str]:
+    from replog.bootstrap.upkeep import check_identity
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity, refuse_unstartable
 
     path = config.data_dir
@@ -161,6 +189,11 @@ def _about_directory(config: ReplicaConfig) -> Iterator[str]:
     if identity is None:
         yield f"{path / IDENTITY_FILE} is damaged; run `{typed('replog', 'verify', path)}`."
         return
+    if config.bootstrap.is_enabled:
+        try:
+            check_identity(config, identity)
+        except ConfigError as error:
+            yield str(error)
     membership = _membership(config, identity)
     without_address = [node for node in membership.members if not membership.described_as(node).address]
     missing = [node_name(node) for node in without_address if node not in config.members]
@@ -185,7 +218,7 @@ def _membership(config: ReplicaConfig, identity: Identity) -> Membership:
     return founders
 
 
-def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
+def _about_state_machine(file: Path | None, config: ReplicaConfig) -> Iterator[str]:
     from replog.cli.support.machine_loader import configured_machine
 
     try:
@@ -196,14 +229,16 @@ def _about_state_machine(file: Path, config: ReplicaConfig) -> Iterator[str]:
 
 def _about_certificate(config: ReplicaConfig) -> Iterator[str]:
     from replog.embedding import check_certificate
+    from replog.embedding.runner import check_label_certificate
     from replog.net.tls.credentials import Credentials
     from replog.storage.datadir.layout import read_identity
 
     try:
         credentials = None if config.tls.mode == "off" else Credentials(config.tls, is_of_node=True)
-        identity = read_identity(config.data_dir)
-        if identity:
-            check_certificate(credentials, identity, config.data_dir)
+        if _is_candidate(config):
+            check_label_certificate(credentials, config)
+        elif identity := read_identity(config.data_dir):
+            check_certificate(credentials, identity, config.data_dir, config.members.get(identity.node, ""))
     except ConfigError as error:
         yield str(error)
     except (OSError, StorageError):  # _about_directory has reported it
@@ -294,7 +329,7 @@ def _about_members(config: ReplicaConfig) -> Iterator[str]:
     from replog.node.transport.bind_checks import is_on_loopback
     from replog.wire.addresses import split_address
 
-    count = len(config.members)
+    count = len(config.members or config.bootstrap.founders)
     if identity := _own_identity(config):
         membership = _membership(config, identity)
         count = len(membership.voters)
@@ -348,7 +383,7 @@ def _own_address(config: ReplicaConfig) -> str:
     """Return the address that the node would listen on, or "" if it cannot be determined."""
     identity = _own_identity(config)
     if config.bind or identity is None:
-        return config.bind
+        return config.bind or config.bootstrap.own_address
     return config.members.get(identity.node) or _membership(config, identity).described_as(identity.node).address
 
 

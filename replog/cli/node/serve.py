@@ -34,7 +34,7 @@ RECORD_BYTES_MAX = 64 * 2**20
 
 def serve(
     *,
-    config: Annotated[Path, Parameter(metavar="FILE", env_var="REPLOG_CONFIG")],
+    config: Annotated[Path | None, Parameter(metavar="FILE", env_var="REPLOG_CONFIG")] = None,
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
     bind: Annotated[str | None, Parameter(metavar="HOST:PORT")] = None,
     state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS")] = None,
@@ -50,13 +50,16 @@ def serve(
 
     Without a terminal, SIGHUP reloads the TLS certificates and never stops the node.
 
-    Flags override REPLOG_... environment variables, which override the configuration file.
+    Flags override REPLOG_... environment variables, which override the configuration file. The file is optional.
+
+    With REPLOG_BOOTSTRAP_CLUSTER and REPLOG_BOOTSTRAP_FOUNDERS (bootstrap mode), the data directory may be empty. The
+    node then founds the cluster, joins it, or waits and logs why. The same command is safe at every start.
 
     Example: `replog serve --config replica.toml`
 
     Args:
         config: The TOML configuration file. Validate it with `replog config check`.
-        data_dir: The data directory, formatted by `replog init` or `replog join`.
+        data_dir: The data directory, formatted by `replog init`, `replog join` or bootstrap mode.
         bind: The address to listen on. Defaults to the node's own address in the member list.
         state_machine: The state machine to run.
         code_fingerprint: Identifies the deployed code, such as a commit hash or an image digest. By default, it is a
@@ -67,14 +70,14 @@ def serve(
         record_contents: Include client requests and replies in the trace. By default, they are replaced with zeros.
         record_bytes_max: The size limit of the trace. Half holds the start of the run, and half the most recent events.
     """
-    from replog.config import load_config
+    from replog.config import load_with_origins
     from replog.process.dedicated import dedicate_process
 
     write_no_core_dumps()
     dedicate_process()
     log_through_sink()
     flags = {"data_dir": data_dir, "bind": bind, "state_machine": state_machine, "insecure": insecure or None}
-    settings = load_config(config, {**flags, "code_fingerprint": code_fingerprint})
+    settings, _ = load_with_origins(config, {**flags, "code_fingerprint": code_fingerprint})
     if record_contents and record is None:
         raise ConfigError("--record-contents requires --record FILE; give both.")
     recorder = _recorder(record, record_bytes_max, is_with_contents=record_contents)

@@ -29,8 +29,10 @@ def load_machine(name: str) -> StateMachine:
     return load_state_machine(name)
 
 
-def configured_machine(file: Path, name: str) -> StateMachine:
+def configured_machine(file: Path | None, name: str) -> StateMachine:
     """Load the state machine that a configuration names. Raise ``ConfigError`` if it is unset or cannot be loaded."""
+    if not name and file is None:
+        raise ConfigError("no state machine is named; set REPLOG_STATE_MACHINE=module:Class, or pass --state-machine.")
     if not name:
         raise ConfigError(
             f'{file}: state_machine is missing; add state_machine = "module:Class", or pass --state-machine.'

@@ -26,6 +26,7 @@ from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import ChangeMembers, ClientClosed, ClientMessages, ClientOpened
 from replog.node.interface.jobs import SendPiece
+from replog.node.interface.label_changes import label_refusal
 from replog.node.interface.ports import ClientPort
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
@@ -373,6 +374,10 @@ class ClientDispatcher:
 
     def _change_members(self, caller: Caller, message: ChangeMembersRequest) -> None:
         if not self._require_leader(caller, message):
+            return
+        addresses = self._peer_handler.address_book.addresses
+        if caller.label and (reason := label_refusal(caller.label, message, self._replica.membership, addresses)):
+            self._refuse(caller, message, NOT_ALLOWED, reason)
             return
         version = self._replica.membership.version
         asked = ChangeMembers(message.voters, message.learners, message.if_version or None, message.described)

@@ -89,11 +89,12 @@ USUAL_RULES: Final[Rules] = {
 def roles_of(principal: Principal, rules: Rules) -> frozenset[Role]:
     """Return the union of the roles of all patterns that match the principal's name.
 
-    A node has all roles, because it holds the whole state and writes the log anyway. If plaintext connections are
+    A node has all roles, because it holds the whole state and writes the log anyway. A certificate that names a label
+    lacks the admin role, and may change only that label's members (``label_changes``). If plaintext connections are
     allowed, an unauthenticated caller may be a node, so it also has the peer role.
     """
     if principal.kind == "node":
-        return ALL_ROLES
+        return ALL_ROLES - {Role.ADMIN} if principal.label else ALL_ROLES
     name = str(principal)
     given = [roles for pattern, roles in (rules or USUAL_RULES).items() if fnmatchcase(name, pattern)]
     return frozenset[Role]().union(*given, () if principal.kind else (Role.PEER,))
@@ -134,8 +135,16 @@ class Caller:
 
     def may(self, message: ClientMessage) -> bool:
         """Return whether the client has the role that ``message`` requires."""
+        if type(message) is ChangeMembersRequest and self.label:
+            return True  # the leader limits the change to the members with that label
         role = role_for(message)
         return role in self.roles or role is Role.ANYBODY
+
+    @property
+    def label(self) -> str:
+        """The label that the caller's node certificate names, or ""."""
+        kind, _, name = self.name.partition("/")
+        return Principal("node", name).label if kind == "node" else ""
 
     @property
     def who(self) -> str:

@@ -12,6 +12,8 @@ from typing import Final
 import attrs
 import trio
 
+from replog.paxos.labels import label_hash
+
 from .node_view import NodeView
 
 STALLS_MAX: Final = 10
@@ -45,6 +47,9 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
     yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
     yield Check("code", driver.verifier.problem or _unverified(node))
+    if node.config.bootstrap.is_enabled and label_hash(node.identity.incarnation):
+        # An orchestrator must not stop the next node before this one has restored the number of working voters.
+        yield Check("bootstrap", "" if replica.membership.is_voter(node.node) else "it is not a voter yet")
     is_fetching = driver.jobs.is_installing or replica.fetched_bytes is not None
     yield Check("state", "it is fetching a snapshot from another node" if is_fetching else "")
     yield Check(

@@ -13,6 +13,8 @@ from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
 from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
+from replog.paxos.labels import retired_members
+from replog.paxos.membership import Member
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
@@ -51,6 +53,7 @@ def report(node: NodeView) -> NodeStatus:
         node=node_name(node.node),
         cluster_id=node.identity.cluster.hex(),
         incarnation=node.identity.incarnation.hex(),
+        label=node.config.bootstrap.own_label if node.config.bootstrap.is_enabled else "",
         genesis=applier.genesis.hex(),
         role=_role(driver, is_voter=is_voter),
         ballot=str(replica.promise),
@@ -142,6 +145,7 @@ def _role(driver: Driver, *, is_voter: bool) -> str:
 def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> NodeStatus:
     """Return ``status`` with the membership fields filled in from the log."""
     replica, membership = driver.replica, driver.replica.membership
+    known = [Member(node, incarnation=incarnation) for node, incarnation in sorted(memory.incarnations.items())]
     return attrs.evolve(
         status,
         membership_version=membership.version,
@@ -152,6 +156,7 @@ def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> Nod
         next_node=node_name(membership.unused_from),
         incarnations={node_name(one.node): one.incarnation.hex() for one in membership.described if one.incarnation},
         met={node_name(one): met.hex() for one in membership.members if (met := memory.incarnation_of(one))},
+        retired={node_name(one.node): one.incarnation.hex() for one in retired_members(membership, known)},
         addressed=[node_name(one.node) for one in membership.described if one.address],
         abstaining=sorted(map(node_name, replica.peers_abstaining)),
         removed=[node_name(member) for member in membership.removed(REMOVED_SHOWN_MAX)],

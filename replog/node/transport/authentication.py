@@ -6,6 +6,7 @@ plaintext connections are allowed.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from replog.net.dial import secure_dialled
@@ -80,12 +81,16 @@ class TlsPolicy:
             if isinstance(error.__cause__, HungUp) and not credentials.is_required:
                 self._plain_next.add(address)
             raise
-        if why := identity_mismatch(link.principal, peer):
+        # A label is checked against the peer's handshake reply, in ``refusal_of``.
+        if not link.principal.label and (why := identity_mismatch(link.principal, peer)):
             raise Untrusted(why)
 
-    def refusal_of(self, link: Link, hello: Hello) -> str:
-        """Return why a peer's certificate does not match the id in ``hello``. Empty if it does, or for a client."""
-        return identity_mismatch(link.principal, NodeId(hello.node)) if hello.node else ""
+    def refusal_of(self, link: Link, hello: Hello, addresses: Iterable[str] = ()) -> str:
+        """Return why a peer's certificate does not match the id in ``hello``. Empty if it does, or for a client.
+
+        ``addresses`` are the ones that this node has for that id.
+        """
+        return identity_mismatch(link.principal, NodeId(hello.node), hello.incarnation, addresses) if hello.node else ""
 
 
 async def _refuse(link: Link, refusal: str) -> None:

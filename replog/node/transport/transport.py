@@ -290,7 +290,7 @@ class Transport:
             if frames[0][0] is not Kind.WELCOME:
                 raise FrameError("the handshake failed: the peer's first frame was not a Welcome message")
             welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
-            refusal = self._refusal_of(peer, welcome)
+            refusal = self._refusal_of(peer, link, welcome)
             if refusal:
                 self._link_log.of_peer("refused", peer, refusal, is_warning=True)
                 link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal)))
@@ -304,10 +304,14 @@ class Transport:
             sock, peer, _WELCOME_AND_ON, options.peer_payload_bytes_max, options.peer_buffer_bytes_max, handshake
         )
 
-    def _refusal_of(self, peer: NodeId, welcome: Welcome) -> str:
+    def _refusal_of(self, peer: NodeId, link: Link, welcome: Welcome) -> str:
         if welcome.refusal:
             return self._handler.on_peer_refusal(peer, welcome)
-        return _wrong_node(welcome.node, peer) or self._handler.admit(hello_of(welcome))
+        return _wrong_node(welcome.node, peer) or self._refusal_of_hello(link, hello_of(welcome))
+
+    def _refusal_of_hello(self, link: Link, hello: Hello) -> str:
+        route = self._dialer.routes.get(NodeId(hello.node))
+        return self.trust.refusal_of(link, hello, route.addresses if route else ()) or self._handler.admit(hello)
 
     async def _accept_forever(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:
         while True:
@@ -336,7 +340,7 @@ class Transport:
                     link.write(encode_first_release_refusal(self._node))
                     raise
             hello = decode_payload(Kind.HELLO, frames[0][1], Hello)
-            refusal = self.trust.refusal_of(link, hello) or self._handler.admit(hello)
+            refusal = self._refusal_of_hello(link, hello)
             refusal = refusal or _wrong_node(self._node, hello.sought or self._node) or self._admit(link, hello)
             link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal, link.principal, hello.node)))
             if refusal:
@@ -400,7 +404,7 @@ class Transport:
                     messages += decode_payload(Kind.PEER, payload, list)
                     continue
                 welcome = decode_payload(Kind.WELCOME, payload, Welcome)
-                if refusal := self._refusal_of(peer, welcome):
+                if refusal := self._refusal_of(peer, link, welcome):
                     self._link_log.of_peer("refused", peer, refusal, is_warning=True)
                     raise LinkClosed("the peer connection was closed because one end refused the other's handshake")
                 link.lineage = welcome.lineage

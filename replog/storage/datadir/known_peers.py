@@ -7,6 +7,7 @@ and fsynced before the first message of a new peer is handled. That happens once
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -49,14 +50,12 @@ class KnownPeers:
         """
         known = self._incarnations.get(node)
         if known is None:
-            met = {**self._incarnations, node: incarnation}
             try:
-                self._write(met)
+                self.record({node: incarnation})
             except Lacking as error:
                 return (
                     f"the data directory id of the new peer {node_name(node)} can't be stored at this moment: {error}"
                 )
-            self._incarnations = met
         elif known != incarnation:
             return (
                 f"{node_name(node)} has another incarnation ({incarnation.hex()[:8]}) than the one this cluster knows "
@@ -64,6 +63,17 @@ class KnownPeers:
                 'Use `replog join --replace` instead; see "replace a dead node" in docs/operate/membership.md'
             )
         return ""
+
+    def record(self, incarnations: Mapping[NodeId, bytes]) -> None:
+        """Durably add the data directory ids of peers. Raises ``Lacking`` or ``StorageError``."""
+        met = {**self._incarnations, **incarnations}
+        self._write(met)
+        self._incarnations = met
+
+    @property
+    def incarnations(self) -> Mapping[NodeId, bytes]:
+        """The stored data directory id of every peer, including removed ones."""
+        return self._incarnations
 
     def incarnation_of(self, node: NodeId) -> bytes:
         """Return the stored data directory id (incarnation) of a peer, or ``b""`` if the peer has never connected."""

@@ -8,6 +8,7 @@ DIR/            mode 0700
   rejoin        exists only during a rejoin (``rejoin``); blocks startup
   genesis       identifies the first batch of the cluster's log, once that is known (``genesis``)
   founding      exists only during a restore (``from_snapshot``); blocks startup
+  candidate     exists only while a node in bootstrap mode waits to format the directory (``candidate``)
   migrated      exists only if the first release formatted the directory (``migration``)
   log/          LMDB and write-ahead journal: the durable Paxos state, with a second copy of the identity
   state/        LMDB: the state machine's data; created by the state store
@@ -130,13 +131,19 @@ def make_empty_folder(path: Path, *, is_restoring: bool = False) -> None:
 
 
 def create_log_and_identity(
-    path: Path, *, node: NodeId, cluster: bytes, membership: Membership, founding_version: int = 0
+    path: Path,
+    *,
+    node: NodeId,
+    cluster: bytes,
+    membership: Membership,
+    founding_version: int = 0,
+    incarnation: bytes = b"",
 ) -> Identity:
     """Create an empty log in ``path``, then the ``identity`` file, after which a node can start from the directory.
 
-    Raises ``StorageError`` or ``OSError``.
+    The directory's id is ``incarnation``, or else random. Raises ``StorageError`` or ``OSError``.
     """
-    identity = Identity(cluster, node, secrets.token_bytes(16), membership, founding_version)
+    identity = Identity(cluster, node, incarnation or secrets.token_bytes(16), membership, founding_version)
     (path / LOG_FOLDER).mkdir(mode=0o700)
     create_log(path / LOG_FOLDER, identity)
     fsync_directory(path / LOG_FOLDER)  # LMDB fsyncs the file's contents, but not its directory entry

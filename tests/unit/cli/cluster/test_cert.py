@@ -126,7 +126,8 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        (("node", "certs", "ops"), "is not a node name"),
+        (("node", "certs", "web.0"), "is not a node name"),
+        (("node", "certs", "ops"), "holds the certificate of client/ops"),
         (("client", "certs", "n7"), "is not a valid client name"),
         (("client", "certs", "../x"), "is not a valid client name"),
         (("client", "certs"), "give at least one name"),

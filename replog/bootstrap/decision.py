@@ -1,0 +1,268 @@
+"""Decide what a node in bootstrap mode does next (sans-IO).
+
+A node with a blank directory is a *candidate*. It works in rounds: it asks the founders, and passes that round's
+answers to ``decide``. An answer may be outdated when it arrives, but is never older than its round.
+
+B1. Founding has two phases. A founder that finds every founder blank publishes a *proposal*: the first membership,
+    with the data directory id of each founder. It formats only after every founder has published the same proposal.
+B2. A candidate takes a founder's node id only if the first membership names its own data directory id. A wiped volume
+    has another id, so it never votes in the place of its predecessor.
+B3. Every other candidate joins under a new node id, through a membership change that a quorum must choose.
+B4. A candidate that has ever seen the cluster hold data never proposes.
+B5. A label that an operator removed does not join again until the operator adds it.
+
+docs/internals/bootstrap.md has the argument, and ``tests/verification/bootstrap`` explores this module's executions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+import msgspec
+
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.labels import has_label, label_hash
+from replog.paxos.membership import Member, Membership
+
+
+@attrs.frozen(kw_only=True)
+class Placement:
+    """A node's own label and address, and each founder's address by label."""
+
+    label: str
+    address: str
+    founders: Mapping[str, str]
+    may_found: bool = True
+
+
+class Candidate(msgspec.Struct, frozen=True):
+    """What a node with a blank directory tells others about itself.
+
+    Attributes:
+        incarnation: The id that its directory will have. It carries the node's label.
+        has_seen_cluster: Whether it has ever seen the cluster hold data (B4).
+        proposal: The first membership that it agrees to (B1).
+    """
+
+    incarnation: bytes
+    has_seen_cluster: bool = False
+    proposal: Membership | None = None
+
+
+@attrs.frozen(kw_only=True)
+class Running:
+    """The answer of a node that runs from a formatted directory.
+
+    Attributes:
+        genesis: The fingerprint of the cluster's first batch, or empty if the node knows of none.
+        connected: The peers that the node hears from.
+        retired: Removed members whose label no member has (B5).
+    """
+
+    node: NodeId
+    membership: Membership
+    genesis: bytes = b""
+    has_leader: bool = False
+    connected: frozenset[NodeId] = frozenset()
+    retired: tuple[Member, ...] = ()
+
+
+@attrs.frozen
+class NoAnswer:
+    """An address gave no usable answer, for the reason ``problem``."""
+
+    problem: str
+
+
+Answer = Candidate | Running | NoAnswer
+
+
+@attrs.frozen
+class Wait:
+    """Publish ``proposal`` and start another round. ``reason`` is for the operator."""
+
+    reason: str
+    proposal: Membership | None = None
+
+
+@attrs.frozen
+class Format:
+    """Format the directory for ``node``, with ``membership`` as its initial one, and run the node.
+
+    Attributes:
+        retired: The removed members to remember, so that the record outlives the nodes that met them (B5).
+    """
+
+    node: NodeId
+    membership: Membership
+    genesis: bytes = b""
+    retired: tuple[Member, ...] = ()
+
+
+@attrs.frozen
+class Change:
+    """A membership change that takes effect only if the membership still has ``if_version``."""
+
+    if_version: int
+    voters: tuple[NodeId, ...]
+    learners: tuple[NodeId, ...]
+    member: Member
+    """The record of the node that requests the change."""
+
+
+@attrs.frozen
+class Join:
+    """Request ``change``, and continue with ``then`` only if it is committed. Otherwise start another round.
+
+    Attributes:
+        replaces: The members that this node succeeds. Empty if it is an additional member.
+    """
+
+    change: Change
+    then: Format
+    replaces: tuple[NodeId, ...]
+
+
+def shows_cluster(answers: Mapping[str, Answer]) -> bool:
+    """Return whether the answers prove that the cluster holds data. The caller must record that durably (B4)."""
+    return any(isinstance(answer, Running) and answer.genesis for answer in answers.values())
+
+
+def caller_shows_cluster(placement: Placement, incarnation: bytes, genesis: bytes) -> bool:
+    """Return whether a member that dialled this candidate proves that the cluster holds data (B4).
+
+    A founder without data proves nothing: it is asked in every round anyway, and may be wiped before it ever votes.
+    """
+    return bool(genesis) or not any(has_label(founder, incarnation) for founder in placement.founders)
+
+
+def decide(
+    placement: Placement, own: Candidate, answers: Mapping[str, Answer], *, has_listened: bool
+) -> Wait | Format | Join:
+    """Return a candidate's next step.
+
+    Args:
+        own: What the candidate has published during this round.
+        answers: This round's answers by address, including one for each other founder.
+        has_listened: Whether surviving members have had time to dial this candidate.
+    """
+    running = [answer for answer in answers.values() if isinstance(answer, Running)]
+    if running:
+        return _enter(placement, own, running, answers)
+    return _found(placement, own, answers, has_listened=has_listened)
+
+
+def _found(placement: Placement, own: Candidate, answers: Mapping[str, Answer], *, has_listened: bool) -> Wait | Format:
+    founders = {label: own if label == placement.label else answers[at] for label, at in placement.founders.items()}
+    candidates = {
+        label: answer
+        for label, answer in founders.items()
+        if isinstance(answer, Candidate) and has_label(label, answer.incarnation)
+    }
+    missing = "; ".join(
+        f"{label} at {placement.founders[label]}: {_problem(answer)}"
+        for label, answer in founders.items()
+        if label not in candidates
+    )
+    if own.has_seen_cluster or any(candidate.has_seen_cluster for candidate in candidates.values()):
+        return Wait(
+            f"the cluster has existed before, but no member answers ({missing or 'every founder is empty'}). Start the "
+            'nodes that have data, and list one in founders; see "Lost volumes" in docs/operate/containers.md'
+        )
+    if missing:
+        return Wait(f"no member answers, and founding a cluster needs every founder ({missing})")
+    if not placement.may_found:
+        return Wait("every founder is empty, and may_found is false; check the volumes, or restore a backup")
+    if placement.label not in founders:
+        return Wait(f"every founder is empty; {placement.label} is not a founder and joins once the cluster exists")
+    if not has_listened:
+        return Wait("every founder is empty; listening for surviving members before founding a cluster")
+    labels = sorted(candidates, key=lambda label: (len(label), label))
+    members = tuple(
+        Member(NodeId(number), placement.founders[label], candidates[label].incarnation)
+        for number, label in enumerate(labels, 1)
+    )
+    proposal = Membership(1, tuple(member.node for member in members), described=members)
+    if undecided := [label for label in labels if candidates[label].proposal != proposal]:  # B1
+        return Wait(
+            f"every founder is empty; waiting for {', '.join(undecided)} to agree to found the cluster (all founders "
+            "need the same founders setting)",
+            proposal,
+        )
+    return Format(members[labels.index(placement.label)].node, proposal)
+
+
+def _problem(answer: Answer) -> str:
+    return answer.problem if isinstance(answer, NoAnswer) else "a node with another label answers there"
+
+
+def _enter(
+    placement: Placement, own: Candidate, running: list[Running], answers: Mapping[str, Answer]
+) -> Wait | Format | Join:
+    geneses = {answer.genesis for answer in running} - {b""}
+    if len(geneses) > 1:
+        return Wait("nodes of two different clusters with this name answer; run `replog status` to tell them apart")
+    genesis = next(iter(geneses), b"")
+    membership = max((answer.membership for answer in running), key=lambda membership: membership.version)
+    if membership.version == 1:
+        for member in membership.described:
+            if member.incarnation == own.incarnation:  # B2
+                return Format(member.node, membership, genesis)
+    former = _namesakes(placement, membership)
+    retired = tuple(dict.fromkeys(member for answer in running for member in answer.retired))
+    if not former and any(has_label(placement.label, member.incarnation) for member in retired):  # B5
+        return Wait(
+            f"an operator removed {placement.label} from the cluster; stop this node, or let it join again with "
+            f"`replog member add {placement.address} --label {placement.label}`"
+        )
+    if not any(answer.has_leader for answer in running):
+        return Wait(_describe_no_leader(running, answers))
+    if alive := [one for one in former if any(one == answer.node or one in answer.connected for answer in running)]:
+        return Wait(f"{node_name(alive[0])} has the label {placement.label} too and is running; stop one of the two")
+    node = membership.unused_from
+    learners = (*(learner for learner in membership.learners if learner not in former), node)
+    is_witness = any(one in membership.witnesses for one in former)
+    member = Member(node, placement.address, own.incarnation, is_witness)
+    change = Change(membership.version, membership.voters, learners, member)  # B3
+    return Join(change, Format(node, membership, genesis, retired), former)
+
+
+def _describe_no_leader(running: list[Running], answers: Mapping[str, Answer]) -> str:
+    names = ", ".join(sorted({node_name(answer.node) for answer in running}))
+    blank_count = 1 + sum(isinstance(answer, Candidate) for answer in answers.values())
+    return (
+        f"the cluster exists but has no leader, and joining needs a quorum (running: {names}; empty volumes: "
+        f"{blank_count}). Start the other members. If a majority of the volumes is lost, keep the others and see "
+        '"Lost volumes" in docs/operate/containers.md'
+    )
+
+
+def _namesakes(placement: Placement, membership: Membership) -> tuple[NodeId, ...]:
+    """Return the members that have this node's label. A member without a label also counts if it has its address."""
+    return tuple(
+        member.node
+        for member in membership.described
+        if has_label(placement.label, member.incarnation, [member.address])
+        or (member.address == placement.address and not label_hash(member.incarnation))
+    )
+
+
+def next_change(placement: Placement, node: NodeId, membership: Membership) -> Change | None:
+    """Return the change that makes a running node the only member with its label: a voter at its configured address.
+
+    Returns None if it is that already, or if it is not a member with a labelled directory. The leader refuses the
+    change until the node has caught up (M8).
+    """
+    own = membership.described_as(node)
+    if not has_label(placement.label, own.incarnation):
+        return None
+    if own.address != placement.address:  # a separate step, because the leader may need the address to reach a learner
+        moved = msgspec.structs.replace(own, address=placement.address)
+        return Change(membership.version, membership.voters, membership.learners, moved)
+    namesakes = _namesakes(placement, membership)
+    voters = tuple(sorted({*membership.voters}.difference(namesakes) | {node}))
+    learners = tuple(learner for learner in membership.learners if learner not in namesakes)
+    if (voters, learners) == (membership.voters, membership.learners):
+        return None
+    return Change(membership.version, voters, learners, own)

@@ -1,0 +1,136 @@
+"""A data directory that waits to be formatted in bootstrap mode.
+
+The ``candidate`` file holds the data directory id that the node has announced to others, so that a restart continues
+with the same one. The file is removed before the node first runs. A directory with this file and no ``identity`` has
+therefore made no promises, and an interrupted formatting can be discarded.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from replog.errors import Damaged, Refused
+from replog.paxos.ballot import NodeId
+from replog.paxos.labels import RANDOM_BYTES, has_label, labelled_incarnation
+from replog.paxos.membership import Member, Membership
+from replog.storage.files.atomic import fsync_directory, write_durably
+from replog.storage.log.records import seal, unseal
+
+from .create import FOUNDING_VERSION
+from .genesis import GENESIS_FILE, note_genesis
+from .known_peers import PEERS_FILE, KnownPeers
+from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, create_log_and_identity, formatting, make_folder
+from .lock import LOCK_FILE, DirectoryLock
+
+CANDIDATE_FILE: Final = "candidate"
+_KEY: Final = CANDIDATE_FILE.encode()
+_HARMLESS: Final = frozenset({LOCK_FILE, "lost+found", f"{CANDIDATE_FILE}.partial"})
+_FORMATTING_FILES: Final = (
+    *(f"{name}{suffix}" for name in (PEERS_FILE, GENESIS_FILE, ORIGIN_FILE) for suffix in ("", ".partial")),
+    f"{IDENTITY_FILE}.partial",
+)
+
+
+def is_blank(path: Path) -> bool:
+    """Return whether no node has run from ``path``, and it holds nothing else. Raises ``OSError``."""
+    names = set(os.listdir(path)) - _HARMLESS if path.exists() else set()
+    return not names or (CANDIDATE_FILE in names and names <= {CANDIDATE_FILE, LOG_FOLDER, *_FORMATTING_FILES})
+
+
+def remove_candidate_file(path: Path) -> None:
+    """Durably remove the ``candidate`` file of a formatted directory, before its node runs. Raises ``OSError``."""
+    if (path / CANDIDATE_FILE).exists():
+        (path / CANDIDATE_FILE).unlink(missing_ok=True)
+        fsync_directory(path)
+
+
+@contextmanager
+def open_candidate(path: Path, label: str) -> Iterator[CandidateDirectory]:
+    """Create and lock a blank directory.
+
+    Raises:
+        Refused: The directory is locked, is not blank, or cannot be written.
+        StorageError: The disk failed.
+    """
+    with formatting(path):
+        make_folder(path)
+        lock = DirectoryLock(path)
+    try:
+        with formatting(path):
+            if not is_blank(path):
+                raise Refused(f"{path} was formatted by another process just now; start the node again.").passing()
+            with suppress(PermissionError):  # a mount point may belong to another user
+                path.chmod(0o700)
+            directory = CandidateDirectory(path, label)
+        yield directory
+    finally:
+        lock.release()
+
+
+class CandidateDirectory:
+    """A locked, blank data directory.
+
+    Attributes:
+        incarnation: The id that the directory will have once it is formatted.
+        has_seen_cluster: Whether the node has ever seen the cluster hold data while it waited with this directory.
+    """
+
+    def __init__(self, path: Path, label: str) -> None:
+        self._path = path
+        self.incarnation, self.has_seen_cluster = self._read()
+        if not has_label(label, self.incarnation):
+            self.incarnation = labelled_incarnation(label, secrets.token_bytes(RANDOM_BYTES))
+        self._write()
+
+    def note_cluster(self) -> None:
+        """Durably record that the cluster holds data."""
+        self.has_seen_cluster = True
+        with formatting(self._path):
+            self._write()
+
+    def format(
+        self, *, node: NodeId, cluster: bytes, membership: Membership, genesis: bytes, peers: Iterable[Member]
+    ) -> None:
+        """Format the directory for ``node``, which is a founder if it is in ``membership``.
+
+        Args:
+            genesis: The fingerprint of the cluster's first batch, or empty if it is unknown.
+            peers: The nodes whose data directory ids this node records.
+        """
+        path = self._path
+        with formatting(path):
+            if (path / LOG_FOLDER).exists():
+                shutil.rmtree(path / LOG_FOLDER)
+            for name in _FORMATTING_FILES:
+                (path / name).unlink(missing_ok=True)
+            KnownPeers(path).record({peer.node: peer.incarnation for peer in peers if peer.incarnation})
+            note_genesis(path, genesis)
+            create_log_and_identity(
+                path,
+                node=node,
+                cluster=cluster,
+                membership=membership,
+                founding_version=FOUNDING_VERSION if node in membership.members else 0,
+                incarnation=self.incarnation,
+            )
+
+    def _read(self) -> tuple[bytes, bool]:
+        file = self._path / CANDIDATE_FILE
+        try:
+            return msgspec.msgpack.decode(unseal(_KEY, file.read_bytes()), type=tuple[bytes, bool])
+        except FileNotFoundError:
+            return b"", False
+        except (Damaged, msgspec.DecodeError) as error:
+            raise Damaged(f"{file} is corrupt: {error}. The directory holds no data; empty it.") from error
+
+    def _write(self) -> None:
+        content = msgspec.msgpack.encode((self.incarnation, self.has_seen_cluster))
+        write_durably(self._path / CANDIDATE_FILE, seal(_KEY, content))

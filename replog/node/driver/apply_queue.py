@@ -80,9 +80,7 @@ class ApplyDelay:
         return False
 
     def end(self) -> None:
-        """Apply chosen slots without delay from now on, because the node is stopping or the application reads its
-        state.
-        """
+        """Apply chosen slots without delay from now on, because the node is stopping."""
         self._gather_s, self._until_s = 0.0, -math.inf
 
 
@@ -143,8 +141,6 @@ class ApplyQueue:
         self._released: deque[AcceptedSlot] = deque()
         self._released_bytes = 0
         self._is_stopped = False
-        self.is_awaited = False
-        """Whether the embedding program is waiting to read the state. If so, no new slot starts until it has read."""
         self._urgent_through = BEFORE_LOG
         self.is_first = False
         """Whether this turn applies slots before it handles events."""
@@ -186,18 +182,12 @@ class ApplyQueue:
         Incoming events could use up every iteration and starve the state machine. So while applying is behind,
         odd-numbered iterations apply the backlog of chosen slots before they handle events.
         """
-        self.is_awaited = self.is_awaited and self.applier.is_inside_slot
         self.is_first = self._is_late and turn % 2 == 1
         self._has_begun = False
         self._now_s, self.deadline_s = now_s, math.inf
         if self._standing.applied_through < self._delay.through:
             return min(SHORT_TURN_S, self._options.turn_s_max)
         return self._options.turn_s_max
-
-    def on_awaited(self) -> None:
-        """Finish the current slot and then pause, because the application is about to read the state."""
-        self.is_awaited = self.applier.is_inside_slot
-        self._delay.end()
 
     def hurry(self, through: Slot) -> None:
         """Apply the slots up to ``through`` without delay, because the leader waits for their digest."""
@@ -232,7 +222,7 @@ class ApplyQueue:
             return True
         was_late, self._has_begun, self._is_late = self._is_late, True, False
         if not self.applier.is_inside_slot and (
-            self.is_awaited or jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
+            jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
         ):
             return False
         if self.applier.refutation is not None:
@@ -274,7 +264,7 @@ class ApplyQueue:
             if not self._finish(on_outcomes, is_over):
                 return True
             jobs.set_aside()  # on a busy node every turn may end mid-slot, where no flush can start
-            if self.is_awaited or self._are_reads_ready() or self._watchers.needs_whole_slot():
+            if self._are_reads_ready() or self._watchers.needs_whole_slot():
                 return True  # reads cannot be answered mid-slot either
         if applier.refutation is not None:
             return False

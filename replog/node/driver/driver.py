@@ -51,7 +51,6 @@ from replog.node.interface.events import (
     PrepareToStop,
     RefusedByPeer,
     Remembered,
-    SlotAwaited,
     SlotDamaged,
     SlotsRead,
     StateJobDone,
@@ -507,15 +506,7 @@ class Driver:
         self.apply_queue.tell()
         self.replica.on_state_installed(event.through, self.applier.membership)
 
-    # --- clients ---
-
-    def answer_stale(self, request: bytes) -> tuple[bytes, bool]:
-        """Run a query on this node's local, possibly stale state. Return the answer and whether the query failed.
-
-        If a slot is partly applied, the caller must first deliver ``SlotAwaited``. Any exception is fatal to the node.
-        """
-        assert not self._is_inside, "a query must not run during a turn"
-        return answer_query(self.applier, request)
+    # --- position ---
 
     @property
     def applied_through(self) -> Slot:
@@ -549,7 +540,6 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
         StateJobDone: driver._on_state_job_done,
         HandOver: lambda _event: replica.transfer_leadership(None),
         ChangeMembers: driver.peer_handler.change,
-        SlotAwaited: lambda _event: driver.apply_queue.on_awaited(),
         PrepareToStop: driver._on_prepare_to_stop,
         StopApplying: driver._on_stop_applying,
     }

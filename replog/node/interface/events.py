@@ -216,10 +216,6 @@ class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     described: tuple[Member, ...] = ()
 
 
-class SlotAwaited(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The embedding program wants to read the state, so the driver should finish the current slot and pause."""
-
-
 class PrepareToStop(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """The node is about to shut down: the driver should get its applied slots certified and flushed."""
 
@@ -252,7 +248,6 @@ Event = (
     | StateJobDone
     | HandOver
     | ChangeMembers
-    | SlotAwaited
     | PrepareToStop
     | StopApplying
 )

@@ -45,7 +45,6 @@ from replog.node.interface.events import (
     PrepareToStop,
     RefusedByPeer,
     Remembered,
-    SlotAwaited,
     SlotDamaged,
     SlotsRead,
     StopApplying,
@@ -93,7 +92,6 @@ RecordedEvent = (
     | JobDone
     | HandOver
     | ChangeMembers
-    | SlotAwaited
     | PrepareToStop
     | StopApplying
 )

@@ -995,7 +995,7 @@ MUTANTS = (
         "slots are applied while a state is swapped in",
         0,
         (
-            Change(APPLYING, "self.is_awaited or jobs.is_installing or", "self.is_awaited or"),
+            Change(APPLYING, "jobs.is_installing or self.applier.applied_through", "self.applier.applied_through"),
             Change(APPLYING, " or jobs.is_installing:", ":"),
         ),
     ),

@@ -116,8 +116,8 @@ MUTANTS = (
     _mutant(
         "V6: a refuted node answers reads",
         READS,
-        "        if self._position.applier.refutation is not None:\n",
-        "        if False:\n",
+        "if applier.refutation is not None or applier.is_bare:",
+        "if applier.is_bare:",
     ),
     _mutant(
         "V6: a divergence under the same code is repaired in silence",

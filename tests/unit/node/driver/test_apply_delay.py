@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from replog.node.driver.apply_queue import GATHERED_BYTES_MAX, SHORT_TURN_S
-from replog.node.interface.events import ClientClosed, ClientMessages, PeerClosed, SlotAwaited, StopApplying
+from replog.node.interface.events import ClientClosed, ClientMessages, PeerClosed, StopApplying
 from replog.node.settings import NodeOptions
 from replog.state_machine import Command, State
 from replog.wire.client_messages import Query, QueryAnswers
@@ -80,17 +80,6 @@ def test_a_client_that_comes_reads_what_had_gathered() -> None:
     stream.follower.turn()
     (answers,) = [message for message in link.heard if isinstance(message, QueryAnswers)]
     assert answers.applied_through == stream.driver.replica.chosen_through
-
-
-def test_so_does_the_program_that_the_replica_lives_in() -> None:
-    """It has no link that would say when it is done: nothing gathers there again."""
-    stream = Stream()
-    stream.driver.put(SlotAwaited())
-    stream.follower.turn()
-    assert stream.gathered == 0
-    stream.leader.submit(b"x")
-    stream.cluster.settle()
-    assert stream.gathered == 0
 
 
 @pytest.mark.parametrize("takes_s", [0.0, 1.1 * SHORT_TURN_S])

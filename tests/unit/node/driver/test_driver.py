@@ -20,7 +20,6 @@ from replog.node.interface.events import (
     ClientMessages,
     HandOver,
     PeerMessages,
-    SlotAwaited,
     SlotDamaged,
     StateJobDone,
     StopApplying,
@@ -287,17 +286,17 @@ def test_a_stale_read_between_turns_sees_no_half_of_a_slot() -> None:
         leader.turn()
     before = leader.driver.applied_through
     leader.submit(*[b"slow"] * 100)
-    leader.driver.put(SlotAwaited())
-    while leader.driver.applier.is_inside_slot:
+    assert not leader.driver.clients.reads.may_answer_now(0)
+    leader.ask(Query(1, True, [b"total"]))
+    while not leader.heard(QueryAnswers):
         began_s = cluster.clock.now_s
         leader.turn()
         assert cluster.clock.now_s - began_s <= leader.driver.options.turn_s_max + 0.02
-    assert leader.driver.answer_stale(b"total") == (b"100", False)
-    assert leader.driver.applied_through == before + 1
-    assert not leader.driver.applier.is_inside_slot
+    assert leader.heard(QueryAnswers) == [QueryAnswers(1, before + 1, [b"100"])]
     cluster.settle()
     assert [reply for message in leader.heard(Replies) for reply in message.replies][-1] == b"200"
-    assert leader.driver.answer_stale(b"!why") == (b"ValueError: !why", True)
+    assert leader.driver.clients.reads.may_answer_now(leader.driver.applied_through)
+    assert not leader.driver.clients.reads.may_answer_now(leader.driver.applied_through + 1)
 
 
 def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
@@ -371,8 +370,7 @@ def test_a_node_whose_turns_all_end_inside_a_slot_answers_reads_between_two(is_s
     assert leader.driver.applied_through < leader.driver.replica.chosen_through
 
 
-@pytest.mark.parametrize("is_inside", [False, True], ids=["client", "program"])
-def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most(is_inside: bool) -> None:
+def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most() -> None:
     """In whatever part of a turn the slot under way ends, no other is begun before the read is answered."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
@@ -383,11 +381,8 @@ def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most(is_
         while not leader.driver.applier.is_inside_slot:
             leader.turn()
         before = leader.driver.applied_through
-        if not is_inside:
-            leader.ask(Query(number, True, [b"total"]))
-        while leader.driver.applier.is_inside_slot if is_inside else len(leader.heard(QueryAnswers)) < number:
-            if is_inside:
-                leader.driver.put(SlotAwaited())
+        leader.ask(Query(number, True, [b"total"]))
+        while len(leader.heard(QueryAnswers)) < number:
             leader.turn()
         assert leader.driver.applied_through <= before + 2
 

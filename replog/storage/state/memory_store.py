@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import hashlib
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
@@ -21,22 +21,29 @@ Pairs = dict[bytes, bytes]
 
 
 class OrderedMap:
-    """An ordered map from bytes to bytes. Keys are sorted lazily, at the next scan."""
+    """An ordered map from bytes to bytes. The first scan sorts the keys, and later writes keep them sorted."""
 
     def __init__(self, pairs: Pairs | None = None) -> None:
         self.pairs: Pairs = dict(pairs or {})
         self._keys: list[bytes] | None = None
+        self._open_scans = 0
 
     def put(self, key: bytes, value: bytes) -> None:
         """Store a value under ``key``."""
         if self._keys is not None and key not in self.pairs:
-            self._keys = None
+            insort(self._keys_to_change(self._keys), key)
         self.pairs[key] = value
 
     def delete(self, key: bytes) -> None:
         """Delete ``key`` if it exists."""
-        if self.pairs.pop(key, None) is not None:
-            self._keys = None
+        if self.pairs.pop(key, None) is not None and self._keys is not None:
+            keys = self._keys_to_change(self._keys)
+            del keys[bisect_left(keys, key)]
+
+    def _keys_to_change(self, keys: list[bytes]) -> list[bytes]:
+        """Return the sorted keys, copied first if a scan is reading them."""
+        self._keys = keys.copy() if self._open_scans else keys
+        return self._keys
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs with ``start <= key < stop`` (None: unbounded), descending if ``is_reverse``."""
@@ -44,11 +51,15 @@ class OrderedMap:
             self._keys = sorted(self.pairs)
         keys = self._keys
         places = range(bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop))
-        for place in reversed(places) if is_reverse else places:
-            key = keys[place]
-            value = self.pairs.get(key)
-            if value is not None:
-                yield key, value
+        self._open_scans += 1
+        try:
+            for place in reversed(places) if is_reverse else places:
+                key = keys[place]
+                value = self.pairs.get(key)
+                if value is not None:
+                    yield key, value
+        finally:
+            self._open_scans -= 1
 
 
 class _Durable(msgspec.Struct, array_like=True):

@@ -85,7 +85,7 @@ class Resolver:
         is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
         for names in (*([own] if is_foreign else []), {**self._scope, **own}):
             try:
-                return typing.get_type_hints(owner, localns=names)
+                return typing.get_type_hints(owner, localns=names, include_extras=True)
             except NameError as error:
                 missing = error
         raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING")
@@ -118,7 +118,7 @@ class Resolver:
         if type(origin).__name__ == "TypeAliasType":
             inner = self.binding(dict(zip(origin.__type_params__, arguments, strict=True))) if arguments else self
             return inner.shape(origin.__value__, where)
-        if origin in (typing.Annotated, typing.Final) and arguments:
+        if origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired) and arguments:
             return self.shape(arguments[0], where)
         if origin is typing.Literal:
             return shapes.Choice(f"Literal[{', '.join(sorted(map(_literal_text, arguments)))}]", arguments)
@@ -135,7 +135,7 @@ class Resolver:
             known_classes[cls.__name__] = cls
             kind = shapes.Bits if issubclass(cls, enum.Flag) else shapes.Choice
             return kind(cls.__name__, cls)
-        if cls is tuple and hint is not tuple and arguments[-1:] != (...,):
+        if cls is tuple and hint not in (tuple, typing.Tuple) and arguments[-1:] != (...,):  # noqa: UP006
             return shapes.Fixed([self.shape(argument, where) for argument in arguments])
         if cls is tuple or cls in _COLLECTIONS:
             made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
@@ -233,7 +233,11 @@ def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
         return _Declared(name, name, hints.get(name, _ABSENT), default is missing and factory is missing, constant)
 
     if typing.is_typeddict(cls):
-        yield from (_Declared(name, name, hint, name in cls.__required_keys__, _ABSENT) for name, hint in hints.items())
+        for name, hint in hints.items():  # __required_keys__ is wrong for annotations that are strings
+            marks: dict[Any, bool] = {typing.Required: True, typing.NotRequired: False}
+            yield _Declared(
+                name, name, hint, marks.get(typing.get_origin(hint), name in cls.__required_keys__), _ABSENT
+            )
     elif attrs.has(cls):
         for a in filter(lambda a: a.init, attrs.fields(cls)):
             factory = getattr(a.default, "factory", attrs.NOTHING)

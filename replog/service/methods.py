@@ -116,12 +116,14 @@ class Method:
         name: The name in requests, such as ``set``, or ``locks.acquire`` for a method of a part.
         function: The undecorated method.
         part: The part that the method belongs to, or None if it belongs to the service.
+        is_public: Whether ``replog call`` lists the method and the simulator calls it. Underscores hide it.
         earlier: The overridden method that runs until version ``since`` is active, or None.
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
         self.name, self.function, self.part = name, function, part
         self.is_command, self.since = marker.kind == "command", marker.since
+        self.is_public = not any(word.startswith("_") for word in name.split("."))
         self.earlier: Method | None = None
         self._resolver = resolver
         self._title = function.__qualname__.rpartition("<locals>.")[2]
@@ -201,15 +203,15 @@ class Method:
                 del plain[name]
         return pack((self.name, plain))
 
-    def decode_reply(self, reply: bytes) -> Any:
-        """Return the result in a reply, or raise the rejection in it."""
+    def decode_reply(self, reply: bytes, *, is_trusted: bool = True) -> Any:
+        """Return the result in a reply, or raise the rejection in it. A reply from a node is trusted."""
         if reply == _NO_RESULT and self.result is NONE:
             return None
         try:
             status, plain = unpack(reply)
             if status == _RESULT:
                 return self.result.structure(plain)
-            rejection = rejections.structure(plain, self._resolver.names_seen_by(self.function))
+            rejection = rejections.structure(plain, self._resolver.names_seen_by(self.function), is_trusted=is_trusted)
         except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(
                 f"{self._title} ran, but its reply is not a {self.result.name} ({error}); check that the cluster runs "

@@ -65,11 +65,12 @@ def unstructure(rejection: Rejected) -> list[Any]:
         raise error.of(f"{cls.__name__} cannot be sent to the caller: its argument") from rejection
 
 
-def structure(plain: list[Any], scope: Mapping[str, Any]) -> Rejected:
+def structure(plain: list[Any], scope: Mapping[str, Any], *, is_trusted: bool) -> Rejected:
     """Recreate a rejection. ``scope`` has the names that the called method can see, which decide between equal names.
 
     An unknown class becomes a plain ``Rejected`` with the same ``rejection_name``. The constructor does not run,
-    because its parameters need not be the exception's ``args``.
+    because its parameters need not be the exception's ``args``. Untrusted data can create only records that
+    a service has already used, and not any class of a module.
     """
     name, arguments, attributes = plain
     candidates = [cls for cls in _subclasses(Rejected) if cls.rejection_name == name]
@@ -78,7 +79,7 @@ def structure(plain: list[Any], scope: Mapping[str, Any]) -> Rejected:
         key=lambda cls: (scope.get(cls.__name__) is cls, cls.__module__ == scope.get("__name__")),
         default=Rejected,
     )
-    detail = _Detail(scope, getattr(sys.modules.get(cls.__module__), "__dict__", {}))
+    detail = _Detail(scope, getattr(sys.modules.get(cls.__module__), "__dict__", {})) if is_trusted else _Detail()
     rejection = cls.__new__(cls)
     fields = {**detail.structure(attributes), "args": detail.structure(arguments)}
     for field, value in (fields if candidates else {**fields, "rejection_name": name}).items():

@@ -42,9 +42,7 @@ def answer(layout: Layout, version: int, request: Request, run_query: Callable[[
     given = request.arguments
     if request.method == "?methods":
         methods = sorted(layout.at(version).methods.items())
-        return json.dumps(
-            [_listing(one) for name, one in methods if not name.rpartition(".")[2].startswith("_")]
-        ).encode()
+        return json.dumps([_listing(method) for _, method in methods if method.is_public]).encode()
     if request.method == "?encode":
         try:
             method = layout.method(given["method"], version)
@@ -53,7 +51,8 @@ def answer(layout: Layout, version: int, request: Request, run_query: Callable[[
             return pack(str(error))
     method = layout.method(given["method"], version)
     try:
-        result = method.decode_reply(run_query(given["request"]) if request.method == "?query" else given["reply"])
+        reply = run_query(given["request"]) if request.method == "?query" else given["reply"]
+        result = method.decode_reply(reply, is_trusted=False)
     except Rejected as rejection:
         return json.dumps({"rejected": rejection.rejection_name, "args": _to_json(rejection.args)}).encode()
     return json.dumps({"result": _to_json(result)}).encode()

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
 import attrs
@@ -64,8 +64,8 @@ class Point(NamedTuple):
     y: int = 0
 
 
-class Options(TypedDict, total=False):
-    depth: int
+class Options(TypedDict):
+    depth: NotRequired[int]
 
 
 DECIMALS = st.decimals(allow_nan=False)

@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map docs drill lowest compat clean
+.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map docs drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -44,6 +44,9 @@ sim: env  ## run the simulator on 2,000 seeds
 sim-shop: env  ## run the shop in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --state-machine shop_sm:Shop
 
+sim-recipes: env  ## check the promises of the locks and the queue in the simulator on 40 seeds
+	$(BIN)/replog sim --seeds 0:40 --state-machine tests.unit.recipes.audited:Audited
+
 fuzz: env  ## fuzz running drivers and bare replicas (several minutes)
 	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz
 
@@ -51,7 +54,7 @@ fuzz-decoders: env  ## feed ten million inputs to every decoder of untrusted byt
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
 test: SEEDS := 0:500
-test: lint unit sim sim-shop  ## run lint, unit, 500 simulator seeds and 200 of the shop (about ten minutes on two cores)
+test: lint unit sim sim-shop sim-recipes  ## run lint, unit, 500 simulator seeds, 200 of the shop and 40 of the recipes (about ten minutes on two cores)
 
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/unit/node/driver/test_driver.py
 coverage: env  ## require 95% statement and branch coverage of the core, applier, driver and client session

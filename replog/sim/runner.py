@@ -23,6 +23,7 @@ from replog.apply.replay import repeat_interrupts
 from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
+from replog.service.service import Service
 from replog.state_machine import version_range
 
 from .checkers.linearizability import History, judge
@@ -37,6 +38,7 @@ from .host.host import Host
 from .host.options import HostOptions
 from .network import Network
 from .scheduler import Scheduler, Trace
+from .shrinking import check_service
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
 from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joined, load_workload
 
@@ -370,18 +372,24 @@ def run_seed(
         changes=changes,
         deployed=None if deploy is None else load_workload(deploy).machine,
     )
+    violation = None
     try:
         with repeat_interrupts():
             simulation.run()
     except ViolationFound as found:
-        return simulation.result(found.violation)
+        violation = found.violation
     except (Lacking, ConfigError):
         raise  # resource exhaustion on this host and errors in the workload are not violations
     except Exception as error:
         where = traceback.extract_tb(error.__traceback__)[-1]
         sentence = f"{type(error).__name__}: {error} ({os.path.basename(where.filename)}:{where.lineno})"
         return simulation.result(Violation("assertion", sentence))
-    return simulation.result(None)
+    if deploy is None and isinstance(simulation.workload.machine(), Service):
+        checker = simulation.checker
+        log = [checker.chosen[Slot(slot)] for slot in range(1, checker.chosen_through + 1)]
+        with repeat_interrupts():
+            violation = check_service(simulation.workload.machine, simulation.session_options, log, violation)
+    return simulation.result(violation)
 
 
 def _check_sizes(*, seed: int = 0, replicas: int | None, steps: int) -> None:

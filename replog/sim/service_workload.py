@@ -42,7 +42,7 @@ _ATTEMPTS_MAX: Final = 200
 
 
 class ServiceWorkload:
-    """Random calls of a service's commands and queries. Methods whose names start with an underscore are not called.
+    """Random calls of a service's commands and queries. It skips names that start with an underscore.
 
     The simulator uses it for every ``Service``. To choose the values, return one from ``sim_workload()`` in the
     service's module.
@@ -56,7 +56,7 @@ class ServiceWorkload:
         self.name = f"{service.__module__}:{service.__qualname__}"
         self._service, self._values = service, values or {}
         methods = service._replog_layout.methods
-        public = [method for name, method in methods.items() if not name.rpartition(".")[2].startswith("_")]
+        public = [method for method in methods.values() if method.is_public]
         self._commands = [method for method in public if method.is_command]
         self._queries = [method for method in public if not method.is_command]
         if not self._commands:

@@ -25,6 +25,8 @@ from replog.service.shapes import pack
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 
+from .checkers.violations import Violation
+
 RESTART: Final = "restart"
 Step = bytes | timedelta | str
 """A command, a pause, or ``RESTART``."""
@@ -35,7 +37,23 @@ STEPS_RUN_MAX: Final = 200_000
 """The effort after which shrinking settles for what it has."""
 
 
-class Replay(StateMachine):
+def check_service(
+    new_service: Callable[[], Any], options: SessionOptions, log: Sequence[bytes], found: Violation | None
+) -> Violation | None:
+    """Return the violation of a finished simulation, with a short example if the service is at fault.
+
+    Args:
+        log: The chosen values, from the first slot on.
+        found: What the other checkers have found, or None.
+    """
+    replay = _Replay(new_service, options, log)
+    violation = Violation("state machine", replay.violation) if replay.violation else found
+    if violation is None or not (example := replay.example()):
+        return violation
+    return Violation(violation.checker, f"{violation.sentence}\n  shrunk to:{example}")
+
+
+class _Replay(StateMachine):
     """Replays a simulation's log on a service. It records the commands, and checks the invariants after each.
 
     Attributes:

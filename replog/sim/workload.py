@@ -1,7 +1,8 @@
 """Workloads: a state machine together with generators for its commands and queries.
 
 ``replog sim --state-machine module:Class`` runs any state machine. Its module may define ``sim_workload()``, which
-returns a ``Workload``. Otherwise the commands are random bytes, which every state machine must tolerate.
+returns a ``Workload``. Otherwise a ``Service`` gets calls that fit its annotations (``service_workload``), and any
+other state machine gets random bytes, which it must tolerate.
 
 A user's workload is validated, and its mistakes raise ``ConfigError``. Without that they would look like cluster bugs
 or go unnoticed, because the checkers identify commands by their bytes and treat missing replies as a hang.
@@ -20,7 +21,10 @@ import msgspec
 from replog.apply.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
 from replog.errors import ConfigError
+from replog.service.service import Service
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, TimerState, version_range
+
+from .service_workload import ServiceWorkload
 
 TIMER_DELAY_MS_MAX: Final = 300
 """The longest delay of a timer in the built-in workload."""
@@ -314,4 +318,6 @@ def load_workload(state_machine: str | None) -> Workload:
     if hasattr(module, "sim_workload"):
         given = call_user_code(f"sim_workload() of {module.__name__} fails", module.sim_workload)
         return UsersWorkload(given, machine, module.__name__)
+    if issubclass(machine, Service):
+        return UsersWorkload(ServiceWorkload(machine), machine, module.__name__)
     return BytesWorkload(state_machine, machine)

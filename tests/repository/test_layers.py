@@ -41,8 +41,8 @@ INNER_LAYERS = {
         ("call", "options"), ("waiters",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
     ),
     "replog.sim": (
-        ("scheduler", "disk", "workload"), ("checkers", "network"), ("host",), ("clients", "faults"), ("swarm",),
-        ("runner",),
+        ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),
+        ("clients", "faults"), ("swarm",), ("runner",),
     ),
     "replog.cli": (("support",), ("node",), ("cluster", "data")),
     "shop_sm": (

@@ -18,25 +18,37 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime, timedelta
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
+from uuid import UUID
 
 import attrs
 import msgspec
 
+import replog
 from replog.apply.submissions import MalformedSubmission, Tick, decode_submission
 from replog.client.watch import decode_cursor, encode_cursor
 from replog.errors import Damaged
 from replog.net.tls.certificate import read_certificate
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
+from replog.recipes import Store
+from replog.service.methods import decode_request
+from replog.service.shapes import pack
+from replog.sim import ServiceWorkload
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, End, Rows, decode_frame, encode_frame
+from replog.testing import Sandbox
 from replog.wire.addresses import split_address
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload
 from replog.wire.status import NodeStatus, decode_status, encode_status
 from tests.certificates import cluster_certificates
+from tests.unit.service.flags import Conflict
+from tests.unit.service.test_shapes import Access, Color, Page, Price, Tree
 from tests.unit.wire.samples import MEMBERSHIPS, SUBMISSIONS, frames
 
+_Nested = tuple[dict[str, tuple[int, timedelta]], Page[Tree] | Price | set[UUID] | datetime | None, Access]
 INPUTS = 10_000_000
 _FROM_ONE_SAMPLE = 16
 """So often a sample is changed further before it is taken anew."""
@@ -75,6 +87,40 @@ def _certificates() -> list[bytes]:
         return [ssl.PEM_cert_to_DER_cert(path.read_text()) for path in sorted(made.rglob("*.crt"))]
 
 
+class _Everything(Store):
+    """A service with a parameter of every kind of shape, and the recipes."""
+
+    @replog.query
+    def echo(self, value: _Nested) -> _Nested:
+        raise Conflict(value, Color.RED, {1: [Decimal(1)]})
+
+
+def _service_decoders() -> Iterator[Decoder]:
+    """Requests and replies. A node turns any exception of a request into an error reply."""
+    workload, draw, sandbox = ServiceWorkload(_Everything), random.Random(0), Sandbox(_Everything())
+    layout = _Everything._replog_layout
+    requests = [call for _ in range(40) for call in (workload.command(draw, 1, 1), workload.query(draw, 1))]
+
+    def arguments(data: bytes) -> object:
+        request = decode_request(data)
+        return layout.method(request.method, 1).structure(request.arguments)
+
+    def reply(data: bytes) -> object:
+        with contextlib.suppress(replog.Rejected):
+            return layout.methods["echo"].decode_reply(data)
+
+    def answered(data: bytes) -> object:
+        return sandbox.query(data)
+
+    yield Decoder("service requests", arguments, (ValueError, TypeError, LookupError, ArithmeticError), requests)
+    echoes = [request for request in requests if decode_request(request).method == "echo"]
+    results = [pack((0, decode_request(request).arguments["value"])) for request in echoes]
+    yield Decoder("service replies", reply, (TypeError,), [*results, *map(sandbox.query, echoes)])
+    shell = [pack(("?encode", {"method": "echo", "arguments": {"value": '[{"a": [1, "2h"]}, null, 1]'}}))]
+    shell += [pack(("?query", {"method": "echo", "request": echoes[0]}))]
+    yield Decoder("service shell", answered, (replog.CommandFailed,), shell)
+
+
 def decoders() -> Iterator[Decoder]:
     """All that looks at bytes which somebody else has made."""
     wire = list(frames().values())
@@ -95,6 +141,7 @@ def decoders() -> Iterator[Decoder]:
     yield Decoder("certificates", read_certificate, (ValueError,), _certificates())
     yield Decoder("cursors", _cursor, (ValueError,), [encode_cursor(b"flags/", 70_000, b"d" * 8).encode()])
     yield Decoder("addresses", _address, (ValueError,), [b"10.0.0.1:7101", b"[fe80::1%eth0]:7101", b"node.example:1"])
+    yield from _service_decoders()
 
 
 def feed(decoder: Decoder, inputs: int, seed: int) -> int:

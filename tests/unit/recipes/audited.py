@@ -1,0 +1,108 @@
+"""The recipes inside a service that keeps its own books, so that the simulator can check their promises.
+
+replog sim --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import datetime, timedelta
+from typing import Literal
+
+import attrs
+
+import replog
+from replog.recipes import Locks, Queue
+
+Name = Literal["door", "gate"]
+Owner = Literal["ann", "bob", "eve"]
+LEASE = timedelta(milliseconds=500)
+
+
+@attrs.frozen
+class Grant:
+    """What a client was told: it holds a lock from ``start`` until ``end``, in log time."""
+
+    owner: str
+    token: int
+    start: datetime
+    end: datetime
+
+
+class Audited(replog.Service):
+    # The underscores keep the simulator from calling the parts directly, which would bypass the books.
+    _locks = Locks()
+    _queue = Queue[int](lease=LEASE, attempts_max=3, backoff=timedelta(milliseconds=100))
+
+    grants = replog.Table[tuple[Name, int], Grant]()
+    """Every grant of each lock, in log order."""
+    pushed = replog.Table[int, int]()
+    """The number of acknowledgements of every job that was pushed."""
+    leases = replog.Table[Owner, tuple[int, int, datetime]]()
+    """The job id, attempt and end of the lease that each worker believes it has."""
+
+    @replog.command
+    def lock(self, name: Name, owner: Owner, ttl: timedelta, wait: bool) -> None:
+        if (token := self._locks.acquire(name, owner, ttl, wait)) is not None:
+            number, last = self._last_grant(name, None)
+            is_same = last is not None and (last.owner, last.token) == (owner, token)
+            start = last.start if last is not None and is_same else self.now
+            self.grants[name, number + (not is_same)] = Grant(owner, token, start, self.now + ttl)
+
+    @replog.command
+    def renew(self, name: Name, owner: Owner, ttl: timedelta) -> None:
+        number, grant = self._last_grant(name, owner)
+        if grant is not None and self._locks.renew(name, grant.token, ttl):
+            self.grants[name, number] = attrs.evolve(grant, end=self.now + ttl)
+
+    @replog.command
+    def unlock(self, name: Name, owner: Owner) -> None:
+        self._locks.release(name, owner)
+        number, grant = self._last_grant(name, owner)
+        if grant is not None:
+            self.grants[name, number] = attrs.evolve(grant, end=min(grant.end, self.now))
+
+    def _last_grant(self, name: Name, owner: Owner | None) -> tuple[int, Grant | None]:
+        grants = self.grants.scan(prefix=(name,), reverse=True)
+        return next(((key[1], grant) for key, grant in grants if owner in (None, grant.owner)), (0, None))
+
+    @replog.command
+    def push(self, delay: timedelta | None) -> None:
+        self.pushed[self._queue.push(len(self.pushed) + 1, delay)] = 0
+
+    @replog.command
+    def take(self, worker: Owner) -> None:
+        if job := self._queue.take():
+            others = [name for name, (id, _, end) in self.leases.items() if id == job.id and end > self.now]
+            self.pushed[job.id] += 100 * (job.value != job.id or bool(others))
+            self.leases[worker] = job.id, job.attempt, self.now + LEASE
+
+    @replog.command
+    def report(self, worker: Owner, outcome: Literal["ack", "fail", "release", "extend", "requeue"]) -> None:
+        id, attempt, _ = self.leases.get(worker, (0, 0, self.now))
+        if outcome == "requeue":
+            for job in self._queue.dead(1):
+                self._queue.requeue(job.id)
+        elif getattr(self._queue, outcome)(id, attempt):
+            self.leases[worker] = id, attempt, self.now + (LEASE if outcome == "extend" else timedelta(0))
+            self.pushed[id] += outcome == "ack"
+
+    @replog.query
+    def summary(self, name: Name) -> tuple[int, int]:
+        return self._last_grant(name, None)[0], sum(self.pushed.values())
+
+    @replog.invariant
+    def tokens_rise_and_holders_do_not_overlap(self) -> None:
+        last: dict[str, Grant] = {}
+        for (name, _), grant in self.grants.items():
+            if before := last.get(name):
+                assert before.token < grant.token, f"token {grant.token} follows {before.token}"
+                assert before.end <= grant.start, f"{before.owner} and {grant.owner} overlap"
+            last[name] = grant
+
+    @replog.invariant
+    def no_job_is_lost_or_doubled(self) -> None:
+        jobs = {id: self._queue.get(id) for id in self.pushed}
+        for id, job in jobs.items():
+            assert self.pushed[id] == (job is None), f"job {id} was lost, shared or acknowledged twice"
+        assert +Counter(self._queue.counts()) == Counter(job.state for job in jobs.values() if job)

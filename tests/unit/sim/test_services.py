@@ -1,0 +1,119 @@
+"""The simulator derives a service's workload, checks its invariants and shrinks its failures."""
+
+from __future__ import annotations
+
+import functools
+import textwrap
+import time
+from datetime import datetime, timedelta
+from random import Random
+from typing import Any
+
+import pytest
+
+import replog
+from replog.recipes import Locks, Queue
+from replog.sim import ServiceWorkload, run_seed
+from replog.testing import InvariantViolated, Sandbox
+from tests.unit.service.test_shapes import VALUES
+
+AUDITED = "tests.unit.recipes.audited:Audited"
+
+
+@pytest.mark.parametrize("name", ["replog.recipes:Store", "tests.unit.service.flags:Flags", AUDITED])
+def test_a_sound_service_is_clean_and_exercised(name: str) -> None:
+    results = [run_seed(seed, state_machine=name, steps=1000) for seed in (1, 2)]
+    assert [result.violation for result in results] == [None, None]
+    assert sum(one.commands_applied for one in results) > 2 * sum(one.commands_failed for one in results)
+
+
+@pytest.mark.parametrize("hint", [hint for hint, _ in VALUES], ids=str)
+def test_generated_arguments_fit_every_supported_type(hint: Any) -> None:
+    def take(self: object, value: Any) -> None: ...
+
+    take.__annotations__ = {"value": hint, "return": None}
+    service: Any = type(replog.Service)("Taker", (replog.Service,), {"take": replog.command(take)})
+    workload, sandbox, random = ServiceWorkload(service), Sandbox(service()), Random(0)
+    commands = [workload.command(random, 0, 0) for _ in range(30)]
+    assert len(set(commands)) > 1
+    assert {sandbox.submit(command).reply for command in commands} == {b"\x92\x00\xc0"}
+
+
+class Lease(replog.Service):
+    """Forgets to cancel a timer, which then frees a seat that was paid for."""
+
+    seats = replog.Table[str, bool]()
+    paid = replog.Table[str, bool]()
+
+    @replog.command
+    def reserve(self, seat: str, note: int = 0) -> None:
+        self.seats[seat] = True
+        self.after(timedelta(milliseconds=50), self._free, seat)
+
+    @replog.command
+    def pay(self, seat: str) -> None:
+        self.paid[seat] = self.seats[seat]
+
+    @replog.command
+    def _free(self, seat: str) -> None:
+        del self.seats[seat]
+
+    @replog.invariant
+    def paid_seats_are_kept(self) -> bool:
+        return all(seat in self.seats for seat in self.paid)
+
+
+class Cached(replog.Service):
+    @functools.cached_property
+    def seen(self) -> list[int]:
+        return []
+
+    @replog.command
+    def count(self) -> int:
+        self.seen.append(1)
+        return len(self.seen)
+
+
+class Clocked(replog.Service):
+    @replog.command
+    def stamp(self) -> int:
+        return time.perf_counter_ns()
+
+
+def example(name: str) -> list[str]:
+    """Return the shrunk example of the first seed that has a violation."""
+    violations = (run_seed(seed, state_machine=name, steps=1500).violation for seed in range(1, 30))
+    return textwrap.dedent(next(filter(None, violations)).sentence.partition("shrunk to:\n")[2]).splitlines()
+
+
+def test_a_violated_invariant_is_shrunk_to_a_program_that_shows_it() -> None:
+    lines = example(f"{__name__}:Lease")
+    calls = [line.partition(",")[0] for line in lines if line.startswith("sandbox.call")]
+    assert calls == ["sandbox.call(Lease.reserve", "sandbox.call(Lease.pay"]
+    assert "note" not in "".join(lines)
+    with pytest.raises(InvariantViolated):
+        exec("\n".join(lines), {**globals(), "datetime": datetime})
+
+
+def test_a_divergence_keeps_the_restart_only_if_it_needs_one() -> None:
+    count = "sandbox.call(Cached.count)"
+    assert example(f"{__name__}:Cached")[1:-1] == [count, "sandbox.restart()", count]
+    assert example(f"{__name__}:Clocked")[1:-1] == ["sandbox.call(Clocked.stamp)"]
+
+
+def _early(self: Locks, delay: timedelta, *call: Any) -> None:
+    replog.Part.after(self, delay / 2, self.release, *call[1:])
+
+
+@pytest.mark.parametrize(
+    ("part", "name", "bug", "message"),
+    [
+        (Locks, "after", _early, "overlap"),
+        (Queue, "_count_failure", lambda self, job, *_: self._remove(job), "was lost"),
+    ],
+)
+def test_the_audit_finds_a_bug_in_a_recipe(
+    part: type, name: str, bug: Any, message: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(part, name, bug)
+    assert message in example(AUDITED)[-1]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from . import client, core, deploys, disk, edges, feed, journal, members
+from . import client, core, deploys, disk, edges, feed, journal, members, versions
 from .planting import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "core": core.MUTANTS,
     "members": members.MUTANTS,
     "deploys": deploys.MUTANTS,
+    "versions": versions.MUTANTS,
     "disk": disk.MUTANTS,
     "client": client.MUTANTS,
     "edges": edges.MUTANTS,

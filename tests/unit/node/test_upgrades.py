@@ -1,0 +1,216 @@
+"""Founding, finalizing and activating on nodes with real connections."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from structlog.testing import capture_logs
+
+from replog.apply.compatibility import compatibility_parameters
+from replog.apply.sessions import SessionOptions
+from replog.apply.versions import NEWEST_CLUSTER_VERSION, Versions
+from replog.client import Client
+from replog.errors import Refused, UnsupportedVersion
+from replog.net.link import Link
+from replog.paxos.ballot import node_name
+from replog.state_machine import StateMachine
+from replog.wire.codec import Hello, Welcome, hello_of
+from replog.wire.profile import BASE_PROFILE, RELEASE, Profile
+from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
+
+from .stage import Member, Stage, eventually, stage
+from .transport.test_transport import is_dropped, say_hello
+
+NEW = NEWEST_CLUSTER_VERSION
+
+
+async def restart(member: Member, machine: StateMachine) -> None:
+    await member.stop()
+    member.machine = machine
+    await member.start()
+
+
+async def deploy(cluster: Stage, machine: type[StateMachine]) -> None:
+    for member in cluster.running:
+        await restart(member, machine())
+        await cluster.linked()
+
+
+async def reached(cluster: Stage, versions: Versions) -> None:
+    await eventually(lambda: all(member.node.applier.versions == versions for member in cluster.running))
+
+
+async def fill(client: Client) -> None:
+    await client.submit_many([b"a", b"b", b"c", b"d", b"e"])
+
+
+def greeting_of(member: Member, profile: Profile | None = None, python: str = "") -> Hello:
+    """Return the handshake of a stopped member, as another release or another Python would send it."""
+    hello = hello_of(member.node.link_handler.welcome(""))
+    terms = dict(compatibility_parameters(SessionOptions()) if profile else hello.terms)
+    terms["Python"] = python or terms["Python"]
+    return replace(hello, profile=profile or hello.profile, terms=tuple(terms.items()))
+
+
+async def greet_all(cluster: Stage, hello: Hello) -> list[tuple[Link, Welcome]]:
+    return [await say_hello(member, hello) for member in cluster.running]
+
+
+async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_path: Path) -> None:
+    async with stage(tmp_path, machine=lambda _: AccountsOnlyV2(), starts=False) as cluster:
+        for member in cluster.members[:2]:
+            member.log.identity = msgspec.structs.replace(member.log.identity, founding_version=NEW)
+            await member.start()
+        async with cluster.client() as client:
+            assert (await client.submit(b"a")).reply == b"2"
+            assert not (await client.finalize_upgrade()).has_changed
+        await reached(cluster, Versions(NEW, 2))
+
+
+async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) -> None:
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        await client.submit(b"a")
+        await cluster.linked()
+        await cluster[3].stop()
+        with pytest.raises(Refused, match="not connected to n3"):
+            await client.finalize_upgrade()
+        status = await client.upgrade_status()
+        assert (status.cluster_version, status.cluster_version_available, status.members[2].versions) == (9, None, None)
+
+        greeted = await greet_all(cluster, greeting_of(cluster[3], BASE_PROFILE))
+        assert [welcome.refusal for _, welcome in greeted] == ["", ""]
+        with pytest.raises(Refused, match=r"n3 runs replog 0\.1\.0|not connected to n3") as refused:
+            await client.finalize_upgrade()
+        for link, _ in greeted:
+            link.close()
+        assert refused.value.exit_code == 4
+        assert [member.node.applier.local_versions.prepared for member in cluster.running] == [9, 9]
+
+        await cluster[3].start()
+        await cluster.linked()
+        with capture_logs() as lines:
+            assert (await client.finalize_upgrade()).has_changed
+        assert [member.node.applier.local_versions.durable for member in cluster.members] == [NEW] * 3
+        assert {line["event"] for line in lines if line.get("what") == "finalize_upgrade"} >= {"audit_proposed"}
+        assert not (await client.finalize_upgrade()).has_changed
+        await reached(cluster, Versions(NEW))
+
+
+async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(tmp_path: Path) -> None:
+    async def refusals(profile: Profile | None = None, python: str = "") -> set[str]:
+        await cluster[3].stop()
+        greeted = await greet_all(cluster, greeting_of(cluster[3], profile, python))
+        for link, _ in greeted:
+            link.close()
+        await cluster[3].start()
+        await cluster.linked()
+        return {welcome.refusal for _, welcome in greeted}
+
+    async with stage(tmp_path) as cluster, cluster.client() as client:
+        await client.submit(b"a")
+        assert all("replog upgrade finalize" in refusal for refusal in await refusals(python="cpython-399"))
+        await client.finalize_upgrade()
+        await reached(cluster, Versions(NEW))
+        assert await refusals(python="cpython-399") == {""}
+        assert all(RELEASE in refusal and "0.1.0" in refusal for refusal in await refusals(BASE_PROFILE))
+
+
+async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp_path: Path) -> None:
+    async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
+        await client.submit(b"a")
+        hello = replace(greeting_of(cluster[1], BASE_PROFILE), node=2, incarnation=b"j" * 16, version=2)
+        link, welcome = await say_hello(cluster[1], hello)
+        assert not welcome.refusal
+        await client.finalize_upgrade()
+        await eventually(lambda: not cluster[1].node.transport.peer_links)
+        assert await is_dropped(link)
+
+
+async def test_a_client_without_a_common_wire_version_is_told_both_releases(tmp_path: Path) -> None:
+    async with stage(tmp_path, count=1) as cluster:
+        link, welcome = await say_hello(cluster[1], Hello(b"", 0, b"", profile=Profile("0.9.0", 7, 8)))
+        link.close()
+    assert RELEASE in welcome.refusal
+    assert "0.9.0" in welcome.refusal
+
+
+async def test_activation_needs_every_member_including_learners(tmp_path: Path) -> None:
+    async with stage(tmp_path, machine=lambda _: Accounts(), newcomers=1) as cluster, cluster.client(1, 2, 3) as client:
+        await fill(client)
+        with pytest.raises(Refused, match="finalize"):
+            await client.activate_version(2)
+        await cluster.linked()
+        await client.finalize_upgrade()
+        await deploy(cluster, AccountsV2)
+        await client.change_members(["n1", "n2", "n3"], ["n4"], addresses={"n4": cluster[4].address})
+        with pytest.raises(Refused, match="not connected to n4"):
+            await client.activate_version(2)
+        await cluster[4].start()
+        await reached(cluster, Versions(NEW))
+        await cluster.linked()
+        with pytest.raises(Refused, match=r"n4 runs .*:Accounts with version 1"):
+            await client.activate_version(2)
+        assert (await client.submit(b"a")).reply == b"1"
+
+        await restart(cluster[4], AccountsV2())
+        await cluster.linked()
+        result = await client.activate_version(2)
+        assert (result.machine_version, result.has_changed, result.is_migrating) == (2, True, False)
+        assert await client.query(b"") == b"v1+,v1+,v1+,v1+,v1+"
+        assert not (await client.activate_version(2)).has_changed
+        with pytest.raises(Refused, match="cannot be taken back"):
+            await client.activate_version(1)
+
+
+async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
+    async with stage(tmp_path, count=1, newcomers=1, machine=lambda _: Accounts()) as cluster:
+        await restart(cluster[1], AccountsV2())
+        async with cluster.client(1) as client:
+            await client.change_members(["n1"], ["n2"], addresses={"n2": cluster[2].address}, witnesses=["n2"])
+            with pytest.raises(Refused, match="not connected to n2"):
+                await client.finalize_upgrade()
+            await cluster[2].start()
+            await eventually(lambda: cluster[2].node.applier.is_bare)
+            await client.finalize_upgrade()
+            assert (await client.upgrade_status()).machine_version_available == 2
+            assert (await client.activate_version(2)).has_changed
+            await eventually(lambda: cluster[2].node.applied_through == cluster[1].node.applied_through)
+
+
+async def test_a_paused_migration_resumes_with_corrected_code(tmp_path: Path) -> None:
+    async with stage(tmp_path, count=1, machine=lambda _: BrokenMigration()) as cluster, cluster.client() as client:
+        await fill(client)
+        await client.finalize_upgrade()
+        for _ in range(2):
+            with pytest.raises(Refused, match="paused because step 2 failed: KeyError"):
+                await client.activate_version(2)
+        status = await client.upgrade_status()
+        assert (status.machine_version, status.is_migrating, status.migration_steps) == (2, True, 1)
+        assert "KeyError" in status.migration_error
+        await restart(cluster[1], AccountsV2())
+        assert (await client.activate_version(2)).has_changed
+        assert await client.query(b"") == b"v1+,v1+,v1+,v1+,v1+"
+
+
+async def test_code_that_is_too_new_stops_or_gets_a_snapshot(tmp_path: Path) -> None:
+    async with stage(tmp_path, machine=lambda _: AccountsV2(), newcomers=1) as cluster, cluster.client(1, 2) as client:
+        await fill(client)
+        await cluster.linked()
+        await client.finalize_upgrade()
+        await cluster.settled()
+        await restart(cluster[3], AccountsOnlyV2())
+        assert isinstance(await cluster[3].ended(), UnsupportedVersion)
+
+        cluster[3].machine = AccountsV2()
+        await cluster[3].start()
+        await cluster.linked()
+        await client.activate_version(2)
+        cluster[4].machine = AccountsOnlyV2()
+        await client.change_members(["n1", "n2", "n3"], ["n4"], addresses={node_name(4): cluster[4].address})
+        await cluster[4].start()
+        await reached(cluster, Versions(NEW, 2))
+        assert cluster[4].node.applier.query(b"") == b"v1+,v1+,v1+,v1+,v1+"
+        assert cluster[4].state.installed_through

@@ -1,0 +1,147 @@
+"""Known bugs in negotiating, finalizing and activating versions, and in migrations."""
+
+from __future__ import annotations
+
+from .planting import Change, Mutant
+
+GATE = "apply/version_gate.py"
+UPGRADES = "node/driver/upgrades.py"
+PROFILE = "wire/profile.py"
+
+APPLIER_TESTS = ("tests/unit/apply/test_versions.py",)
+DRIVER_TESTS = ("tests/unit/node/driver/test_upgrades.py",)
+NODE_TESTS = ("tests/unit/node/test_upgrades.py",)
+PROFILE_TESTS = ("tests/unit/wire/test_profile.py",)
+
+
+def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=tests)
+
+
+MUTANTS = (
+    _mutant(
+        "the state records the program's cluster version",
+        "apply/applier.py",
+        "version = self._gate.local.prepared\n",
+        "version = CLUSTER_VERSION_10\n",
+        APPLIER_TESTS,
+    ),
+    _mutant(
+        "a restore drops the state's cluster version",
+        "apply/metadata.py",
+        ", before.apply_version)",
+        ")",
+        APPLIER_TESTS,
+    ),
+    _mutant("any batch may found the cluster", GATE, "is_first and before", "before", APPLIER_TESTS),
+    _mutant(
+        "a mark counts as durable although the flush began before it",
+        GATE,
+        "durable=self._flushing_version)",
+        "durable=self.local.prepared)\n        self.local = replace(self.local, durable=self.local.prepared)",
+        APPLIER_TESTS,
+    ),
+    _mutant(
+        "a change of version stays out of the digest",
+        GATE,
+        "run.digest.note(",
+        "max(0, 0) and run.digest.note(",
+        APPLIER_TESTS,
+    ),
+    _mutant(
+        "an activation ignores a change of membership",
+        GATE,
+        "entry.membership_version == membership_version",
+        "entry.membership_version",
+        APPLIER_TESTS,
+    ),
+    _mutant("a machine version can decrease", GATE, "version <= versions.machine", "version == 0", APPLIER_TESTS),
+    _mutant(
+        "a repeated migration step runs again",
+        GATE,
+        "(version, step) != (before.machine, progress.steps)",
+        "version != before.machine",
+        APPLIER_TESTS,
+    ),
+    _mutant("a paused migration goes on", GATE, "or progress.error or", "or", APPLIER_TESTS),
+    _mutant(
+        "code that is too old applies the activation", GATE, "        self.check(run.slot, after)\n", "", APPLIER_TESTS
+    ),
+    _mutant(
+        "code may drop a version while its rows are migrated",
+        GATE,
+        "self.versions.oldest_machine <",
+        "self.versions.machine <",
+        APPLIER_TESTS,
+    ),
+    _mutant(
+        "a restart forgets the machine version",
+        GATE,
+        "        loop.machine_version = self.versions.machine\n",
+        "",
+        APPLIER_TESTS,
+    ),
+    _mutant(
+        "a marked node accepts the previous release",
+        PROFILE,
+        "self.cluster_version, self.prepared_version)",
+        "self.cluster_version)",
+        PROFILE_TESTS,
+    ),
+    _mutant(
+        "Python versions mix before the upgrade is finalized",
+        PROFILE,
+        "version >= CLUSTER_VERSION_10",
+        "version >= BASE_CLUSTER_VERSION",
+        PROFILE_TESTS,
+    ),
+    _mutant(
+        "the cluster version is activated before every mark is durable",
+        UPGRADES,
+        "one.prepared_version < target",
+        "one.cluster_max < target",
+        DRIVER_TESTS,
+    ),
+    _mutant(
+        "finalizing ignores a member of the previous release",
+        UPGRADES,
+        "profile.cluster_max < target",
+        "profile.cluster_max < 0",
+        DRIVER_TESTS,
+    ),
+    _mutant(
+        "the leader remembers the profile of a disconnected member",
+        UPGRADES,
+        "self.profiles.pop(peer, None)",
+        "pass",
+        DRIVER_TESTS,
+    ),
+    _mutant(
+        "commands run before a new cluster has its versions",
+        "node/clients/submission_queue.py",
+        "0 if is_founding() else self._round_cost",
+        "self._round_cost",
+        DRIVER_TESTS,
+    ),
+    _mutant(
+        "a cluster is founded at a version that a connected voter lacks",
+        UPGRADES,
+        "local_versions.founding, *theirs))",
+        "local_versions.founding,))",
+        DRIVER_TESTS,
+    ),
+    _mutant(
+        "an activation ignores learners",
+        UPGRADES,
+        "for node in membership.members if",
+        "for node in membership.voters if",
+        NODE_TESTS,
+    ),
+    _mutant(
+        "a marked node stays connected to the previous release",
+        "node/runtime/link_handler.py",
+        "self.handshake.release_refusal(peer, link.profile) or ",
+        "",
+        NODE_TESTS,
+    ),
+)

@@ -83,7 +83,8 @@ def _locations(name: str) -> list[Path]:
     """Return the directories of a top-level package, or the file of a top-level module. Nothing is imported."""
     module = sys.modules.get(name)
     if module is not None:
-        found = vars(module).get("__path__") or [vars(module).get("__file__")]
+        attributes = getattr(module, "__dict__", {})  # a module's own __getattr__ could import anything
+        found = attributes.get("__path__") or [attributes.get("__file__")]
     else:
         try:
             spec = importlib.util.find_spec(name)

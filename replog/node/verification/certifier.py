@@ -185,7 +185,7 @@ class Certifier:
         if self._proposed is not None and (self._proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
             self._proposed = None
         base = self._proposed or Point(state.certified_slot, state.certified_digest)
-        census = self._take_census(applier, base, now_s)
+        census = self._take_census(applier, base, now_s, is_urgent=is_urgent)
         self._certify(census, state, base, now_s, is_urgent=is_urgent)
         self._set_rule(census, state, now_s)
         is_refused = not self._submit(now_s)
@@ -200,7 +200,8 @@ class Certifier:
         """Make the next ``step`` ask all members for their digests."""
         self._tick_at_s = 0.0
 
-    def _take_census(self, applier: Applier, base: Point, now_s: float) -> _Census:
+    def _take_census(self, applier: Applier, base: Point, now_s: float, *, is_urgent: bool) -> _Census:
+        """Collect the reports. Unless a result waits, a refuted voter is expected back and still counts as a state."""
         replica, membership = self._replica, self._replica.membership
         chains: dict[NodeId, DigestChain] = {}
         codes = {replica.node: self._code}
@@ -221,7 +222,7 @@ class Certifier:
                 is_complete = False
             else:
                 codes[node] = report.code
-                stateless += report.chain is None
+                stateless += is_urgent and report.chain is None
                 is_permanent = is_permanent or report.wants_guard
         slots = [base.slot, *(slot for chain in chains.values() for slot in chain.digests)]
         quorum = membership.quorum_count
@@ -243,11 +244,12 @@ class Certifier:
             return
         if basis is Basis.FEWER and replica.membership.is_quorum(found.nodes):
             basis = Basis.QUORUM
-        codes = {census.codes.get(node) for node in found.nodes} - {None}
-        code = codes.pop() or "" if len(codes) == 1 else ""
+        codes = {census.codes[node] for node in found.nodes if node in census.codes}
+        code = codes.pop() if len(codes) == 1 else ""
         self._proposed, self._repeat_at_s = found.point, now_s + REPEAT_S
         self._awaited_slot, self._waiting_since_s = newest, now_s
-        self._ask_all_at_s = math.inf if found.point.slot >= newest else now_s + ASK_ALL_AFTER_S
+        if is_urgent:  # if the log then stays idle, the request tells the members that the certificate is chosen
+            self._ask_all_at_s = now_s + ASK_ALL_AFTER_S
         self._queue(Certificate(base.digest, *found.point, code, basis), now_s if is_urgent else now_s + RIDE_WAIT_S)
 
     def _decide_alone(

@@ -28,7 +28,7 @@ import attrs
 import msgspec
 
 import replog
-from replog.apply.submissions import MalformedSubmission, Tick, decode_submission
+from replog.apply.submissions import Certificate, CodeInForce, Guard, MalformedSubmission, Tick, decode_submission
 from replog.client.watch import decode_cursor, encode_cursor
 from replog.errors import Damaged
 from replog.net.tls.certificate import read_certificate
@@ -50,6 +50,7 @@ from tests.unit.wire.samples import MEMBERSHIPS, SUBMISSIONS, frames
 
 _Nested = tuple[dict[str, tuple[int, timedelta]], Page[Tree] | Price | set[UUID] | datetime | None, Access]
 INPUTS = 10_000_000
+_VERIFICATION_ENTRIES = (Guard(), CodeInForce("v2", is_guarded=True), Certificate(b"p" * 16, 7, b"d" * 16, "v2", 1))
 _FROM_ONE_SAMPLE = 16
 """So often a sample is changed further before it is taken anew."""
 
@@ -130,7 +131,7 @@ def decoders() -> Iterator[Decoder]:
         yield Decoder(
             f"{kind.name.lower()} payloads", partial(decode_payload, kind, wanted=object), (FrameError,), payloads
         )
-    submissions = [msgspec.msgpack.encode(submission) for submission in (*SUBMISSIONS, Tick())]
+    submissions = [msgspec.msgpack.encode(submission) for submission in (*SUBMISSIONS, Tick(), *_VERIFICATION_ENTRIES)]
     yield Decoder("submissions", decode_submission, (MalformedSubmission,), submissions)
     values = [encode_value(value) for value in (NoOp(), Batch(1, [b"one", b"two"]), *MEMBERSHIPS.values())]
     yield Decoder("values", decode_value, (MalformedValue,), values)

@@ -129,6 +129,7 @@ class NoticeKind(enum.Enum):
     STEPPED_DOWN = "stepped_down"
     LEADER_CHANGED = "leader_changed"
     LEADER_LOST = "leader_lost"
+    PRIORITY_TRANSFER = "priority_transfer"
     ABSTAINED = "abstained"
     DAMAGE_REPAIRED = "damage_repaired"
     DISK_STALLED = "disk_stalled"

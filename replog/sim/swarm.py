@@ -134,6 +134,7 @@ def _draw_paxos(scheduler: Scheduler, are_commands_long: bool) -> PaxosOptions:
         disk_stall_s=draw.choice((0.3, 1.0)),
         are_invariants_checked=True,
         hold_s=draw.choice((0.0, 0.001, 0.03)),
+        priority_wait_rounds=scheduler.stream("priority wait").choice((1, 4, 30)),
     )
 
 
@@ -188,7 +189,9 @@ def _draw_host(
             verify_always=verification.random() < GUARD_ALWAYS_RATE,
             verify_wait_s=verification.choice((0.7, 2.0)),
             verify_backoff_s_max=verification.choice((0.0, 2.0)),
+            leader_priority=scheduler.stream(f"priority {node}").choice((0, 0, 0, 1, 2)),
         ),
+        has_local_reads=scheduler.stream(f"local reads {node}").random() < 0.9,
         flush_s=draw.choice((0.001, 0.05)),
         install_s=draw.choice((0.0005, 0.02, 0.3)),
         turn_delay_s=draw.choice((0.0, 0.0, 0.0005)),
@@ -227,7 +230,8 @@ def _draw_network(scheduler: Scheduler, are_commands_long: bool) -> NetworkFault
 
 
 def _draw_clients(scheduler: Scheduler, paxos: PaxosOptions, are_commands_long: bool) -> ClientParameters:
-    draw = scheduler.stream("client weather")
+    draw, reads = scheduler.stream("client weather"), scheduler.stream("read options")
+    follower_reads = reads.random() < 0.6
     submission_bytes_max = draw.choice((2**20 if are_commands_long else 100, 2**20, 2**20))
     return ClientParameters(
         links=LinkFaultParameters(
@@ -237,7 +241,10 @@ def _draw_clients(scheduler: Scheduler, paxos: PaxosOptions, are_commands_long: 
         options=ClientOptions(
             in_flight_commands_max=draw.choice((2, 16_384, 16_384)),
             waiting_commands_max=draw.choice((4, 262_144, 262_144)),
+            follower_reads=follower_reads,
         ),
+        min_slot_rate=reads.choice((0.0, 0.5)),
+        reader_rate=0.5 if follower_reads else 0.0,
         think_s=draw.choice((0.01, 0.03, 0.1)),
         burst_max=draw.choice((1, 4)),
         timeouts_s=draw.choice(((math.inf,), (0.1, 0.5, 3.0, math.inf))),

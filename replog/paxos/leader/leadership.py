@@ -301,8 +301,8 @@ class Leadership:
         proposer = self._proposer
         if proposer.is_settled and not proposer.stop_slot:
             successor = self._preferred.end_round(proposer.ballot, proposer.inflight.chosen_through)
-            if successor is not None:
-                self.hand_over(successor)
+            if successor is not None and self.hand_over(successor) is None:
+                self._outbox.notice(NoticeKind.PRIORITY_TRANSFER, to=node_name(successor))
 
     def hand_over(self, target: NodeId | None) -> NoHandOver | None:
         """Ask ``target`` (None: the most up-to-date voter) to take over. Return None, or the reason for refusing."""

@@ -145,6 +145,9 @@ class History:
         """Record a finished read, and check that it met its deadline and has a result or an ``Unavailable`` error."""
         self._check_deadline(read.deadline_s, now_s)
         is_failed = isinstance(read.error, CommandFailed)
+        if read.answer is not None and read.answer.applied_through < read.min_slot:
+            found = f"a client's read of slot {read.min_slot} ended with slot {read.answer.applied_through}"
+            raise ViolationFound(Violation("min slot", found))
         if read.answer is not None and (read.error is None or is_failed):
             answered = Answered(read.request, Slot(read.answer.applied_through), read.answer.reply, is_failed)
             self.on_answered(answered, None if read.is_stale else floor)

@@ -22,6 +22,7 @@ from replog.paxos.values import NO_OP, decode_membership, stamp_of
 from replog.sim.disk import SimLogStore
 
 from .deploys import DeployChecker
+from .fences import FenceChecker
 from .membership import MembershipChecker
 from .violations import Violation as Violation
 from .violations import ViolationFound as ViolationFound
@@ -70,6 +71,7 @@ class ProtocolChecker:
     def __init__(self, membership: Membership) -> None:
         self.members = MembershipChecker(membership)
         self.reads = ReadChecker()
+        self.fences = FenceChecker()
         self._begun: dict[Ballot, tuple[NodeId, int]] = {}
         self._accepts_received: set[tuple[NodeId, Slot, Ballot]] = set()
         self._learns_received: set[tuple[NodeId, Slot, Ballot]] = set()

@@ -33,6 +33,9 @@ from .watcher import Watcher
 
 RESTART_CHECK_S = 0.25
 READS_MAX = 2
+READER_THINK_S = 0.015
+READER_MOVE_RATE = 0.5
+"""The probability that an idle reader moves to a random node. Otherwise elections would leave it at the leader."""
 
 
 @attrs.define(kw_only=True)
@@ -48,6 +51,10 @@ class ClientParameters:
     """The probability that a burst of commands is submitted as a single call."""
     read_rate: float = 0.3
     stale_rate: float = 0.3
+    min_slot_rate: float = 0.0
+    """The probability that a read must see the newest slot that any client has observed."""
+    reader_rate: float = 0.0
+    """The probability that a client only reads, so that no command redirects it to the leader. The first one writes."""
     timeouts_s: Sequence[float] = (0.1, 0.5, 3.0, math.inf)
     abandon_rate: float = 0.0
     """The probability that a client cancels a pending call instead of making a new request."""
@@ -97,6 +104,8 @@ class Client:
         self._calls: dict[_Call, None] = {}
         self._reads: dict[Read, Place] = {}
         self._command_number = 0
+        self._read_random = scheduler.stream(f"client reads {number}")
+        self._is_reader = number > 0 and self._read_random.random() < parameters.reader_rate
         self.next_sequence = 1
         """The next sequence number, as an adversary could infer it from the log."""
         self.watcher: Watcher | None = None
@@ -152,10 +161,11 @@ class Client:
         if not self.is_active:
             return
         random, parameters = self._random, self._parameters
-        self._scheduler.after(random.expovariate(1.0 / parameters.think_s), self._think)
+        think_s = READER_THINK_S if self._is_reader else parameters.think_s
+        self._scheduler.after(random.expovariate(1.0 / think_s), self._think)
         if parameters.abandon_rate and self._calls and random.random() < parameters.abandon_rate:
             self._abandon(random.choice(list(self._calls)))
-        elif random.random() < parameters.read_rate:
+        elif self._is_reader or random.random() < parameters.read_rate:
             self._ask_read()
         else:
             self._ask_commands()
@@ -186,10 +196,15 @@ class Client:
             self._on_ended(call)
 
     def _ask_read(self) -> None:
+        if self._is_reader and self.is_idle and self._read_random.random() < READER_MOVE_RATE:
+            self._io_loop.leave(is_killed=False)
+            self._begin_program()
         if len(self._reads) < READS_MAX:
             is_stale = self._random.random() < self._parameters.stale_rate
             request = self._workload.query(self._random, self.number)
-            read = Read(request, self._deadline_s(), is_stale=is_stale)
+            min_slot = self._history.floor[0] if self._read_random.random() < self._parameters.min_slot_rate else 0
+            self.count["min_slot_read"] += min_slot > 0
+            read = Read(request, self._deadline_s(), is_stale=is_stale, min_slot=min_slot)
             self._reads[read] = self._history.floor
             self._io_loop.read(read)
             self._io_loop.wake_up()

@@ -12,8 +12,9 @@ from typing import Protocol
 
 from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened, LinkDrained
 from replog.node.interface.validation import check_client_messages
+from replog.sim.checkers.local_reads import MinSlotChecker
 from replog.sim.checkers.protocol import Violation, ViolationFound
-from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong
+from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong, Query, QueryAnswers
 from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, decode_payload, encode_frame
 
 from .context import HostContext
@@ -52,6 +53,7 @@ class SimLink:
         self._splitter = FrameSplitter(frozenset({Kind.CLIENT}))
         self._unread: deque[list[ClientMessage]] = deque()
         self._pings = self._pongs = _PINGS_ABOVE
+        self._min_slots = MinSlotChecker()
         self._is_left = False
         self._keepalive_sent_s = -math.inf
         """When the node last sent this client a keepalive during backpressure."""
@@ -75,6 +77,9 @@ class SimLink:
                 for message in decode_payload(Kind.NODE, frame[HEADER_BYTES:], list)
                 if not (isinstance(message, Pong) and self._is_due(message))
             ]
+            for message in messages:
+                if isinstance(message, QueryAnswers):
+                    self._min_slots.on_answers(message)
             self._far.carry(messages, len(frame))
         except ViolationFound as found:
             host.violation = found.violation  # raising here would only close the connection
@@ -154,7 +159,15 @@ class SimLink:
         for kind, payload in payloads:
             messages = decode_payload(kind, payload, list)
             check_client_messages(messages)
-            host.put(ClientMessages(self.number, messages))
+            host.put(ClientMessages(self.number, list(map(self._as_understood, messages))))
+
+    def _as_understood(self, message: ClientMessage) -> ClientMessage:
+        """Return ``message`` without the fields that this node's release ignores, and note a read's ``min_slot``."""
+        if isinstance(message, Query):
+            if not self._host.options.has_local_reads:
+                return Query(message.first_id, message.is_stale, message.requests)
+            self._min_slots.on_query(message)
+        return message
 
     def _some_pings(self) -> list[Ping]:
         pings_max = self._host.options.pings_max

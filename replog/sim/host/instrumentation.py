@@ -15,10 +15,11 @@ from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.describe import describe_notice
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import Membership
-from replog.paxos.messages import Message
+from replog.paxos.messages import Message, ReadIndexRequest
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import Batch, SlotValue, decode_value, encode_value
+from replog.sim.checkers.local_reads import ReadIndexChecker
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.checkers.violations import violation
 from replog.sim.code import Code
@@ -40,6 +41,7 @@ _COUNTED = {
     NoticeKind.DAMAGE_REPAIRED: "damage_repaired",
     NoticeKind.STATE_TRANSFER_BEGAN: "state_transfer",
     NoticeKind.MEMBERSHIP_CHANGED: "members_changed",
+    NoticeKind.PRIORITY_TRANSFER: "priority_transfer",
 }
 
 
@@ -58,6 +60,7 @@ class WatchedReplica(Replica):
     def __init__(self, host: HostContext, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._host = host
+        self._read_indexes = ReadIndexChecker(node_name(self.node))
 
     def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
         refusal = super().submit(submission, frees_room=frees_room)
@@ -70,7 +73,13 @@ class WatchedReplica(Replica):
         self._host.checker.reads.on_read(self.node, read_id)
         return super().read(read_id)
 
+    def read_on_follower(self, read_id: int) -> Refusal | None:
+        self._read_indexes.on_read(read_id, self._host.checker.chosen_through)
+        return super().read_on_follower(read_id)
+
     def on_message(self, sender: NodeId, message: Message) -> None:
+        if type(message) is ReadIndexRequest and not self._host.options.has_local_reads:
+            raise violation("follower read", f"{node_name(sender)} asks an older release for a read index")
         Replica.on_message(self, sender, message)
         self._host.spent_s += self._host.options.hear_s
 
@@ -82,7 +91,10 @@ class WatchedReplica(Replica):
             host.checker.on_released(host.node, record, host.disk)
             host.checker.on_stamped(record, host.scheduler.true_ms())
         for ready in effects.reads:
-            host.checker.reads.on_ready(host.node, ready, self.local_state.membership)
+            if self._read_indexes.on_ready(ready):
+                host.count["follower_read"] += 1
+            else:
+                host.checker.reads.on_ready(host.node, ready, self.local_state.membership)
         return effects
 
 
@@ -225,6 +237,7 @@ class TurnWatch:
         self._host = host
         self._positions: tuple[Slot, ...] = ()
         self._followed: Membership | None = None
+        self._fence = 0
         self._spins = 0
         self._flushes = 0
         self._turn_at_s = 0.0
@@ -246,6 +259,9 @@ class TurnWatch:
         if host.store.durable_through > driver.applier.verified_through:
             message_text = f"{node_name(host.node)} has flushed slot {host.store.durable_through}"
             raise violation("flushed is verified", f"{message_text}, which is not verified (V5)")
+        if (fence := driver.replica.fence) and fence != self._fence:
+            self._fence = fence
+            host.checker.fences.on_term(driver.replica.promise, fence)
         self._check_flushes(driver, now_s)
         if driver.deadline_s <= now_s and not driver.is_due:
             self._on_spin(driver)

@@ -53,6 +53,8 @@ class HostOptions:
     """The cluster version at which the node founds the cluster."""
     rollback_rate: float = 0.0
     """The probability that a restart uses the oldest code. If it is 0, even the first start uses the newest."""
+    has_local_reads: bool = True
+    """If False, the node acts like a release that knows no read index requests and ignores ``min_slot``."""
     flush_s: float = 0.001
     """The duration of a state store flush."""
     install_s: float = 0.0

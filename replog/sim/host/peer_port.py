@@ -14,6 +14,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from replog.node.driver.identity_check import RETRY_INTERVAL_S
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import (
@@ -28,7 +30,7 @@ from replog.node.interface.events import (
 from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
-from replog.paxos.messages import Message
+from replog.paxos.messages import HeartbeatReply, Message
 from replog.paxos.watermark import Watermark
 from replog.sim.network import ARRIVING_S, Network
 from replog.wire.profile import BASE_PROFILE, Profile, peer_refusal
@@ -68,6 +70,11 @@ def _profile(host: PeerHost) -> Profile:
     return BASE_PROFILE if host.release.is_previous else host.driver.upgrades.profile
 
 
+def _without_read_index(message: Message) -> Message:
+    """Return a message as a release without follower reads would send it."""
+    return replace(message, serves_read_index=False) if isinstance(message, HeartbeatReply) else message
+
+
 def _are_incompatible(one: PeerHost, other: PeerHost) -> bool:
     """Return whether the releases of two nodes refuse each other."""
     is_mixed = one.release.is_previous != other.release.is_previous
@@ -97,7 +104,7 @@ class SimPeers:
         """Send each message separately, so that it can be lost or reordered. This is harsher than TCP."""
         host, target = self._host, self._host.peers[peer]
         is_closed = peer in self._closed or peer not in self._handshaken
-        for message in messages:
+        for message in messages if host.options.has_local_reads else map(_without_read_index, messages):
             host.messages_sent += 1
             host.checker.on_sent(host.node, host.run_number, host.disk, message)
             delays = [] if is_closed else host.network.delays(host.node, peer, message)

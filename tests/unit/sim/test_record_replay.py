@@ -222,7 +222,10 @@ def test_contents_are_written_when_they_are_asked_for_and_not_else(tmp_path: Pat
         heard.update(telling)
         found.update(one for one in telling if one in written)
 
-    record_lives(tmp_path, is_with_contents=is_with_contents, on_record=look)
+    for seed in range(SEED, SEED + 10):  # Some seeds send few requests.
+        record_lives(tmp_path, seed, is_with_contents=is_with_contents, on_record=look)
+        if len(heard) > 30:
+            break
     assert len(heard) > 30
     assert found == (heard if is_with_contents else set())
 

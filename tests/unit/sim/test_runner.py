@@ -50,6 +50,8 @@ FAULTS = {
     "client_call_OutcomeUnknown", "client_call_SessionExpired", "client_call_Unavailable", "client_call_Overloaded",
     "client_call_StorageFull", "client_read_Unavailable", "client_new_session", "client_frame_flipped",
     "client_dropped",
+    # reads on any node, and leader priority
+    "follower_read", "min_slot_read", "client_read_refused_behind", "priority_transfer",
     # followers of the log
     "follower_moved", "follower_began_anew",
     # strangers

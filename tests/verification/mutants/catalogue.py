@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import client, core, deploys, disk, edges, feed, journal, members, versions
+from . import client, core, deploys, disk, edges, feed, journal, members, reads, versions
 from .planting import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
@@ -15,5 +15,6 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "edges": edges.MUTANTS,
     "journal": journal.MUTANTS,
     "feed": feed.MUTANTS,
+    "reads": reads.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

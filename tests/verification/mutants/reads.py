@@ -1,0 +1,113 @@
+"""Bugs in follower reads, ``min_slot``, fencing tokens and leader priority."""
+
+from __future__ import annotations
+
+from .planting import Change, Mutant
+
+FOLLOWER = "paxos/replication/follower_reads.py"
+LEADER = "paxos/replication/read_index.py"
+REPLICA = "paxos/replica.py"
+PRIORITY = "paxos/leader/priority.py"
+NODE_READS = "node/clients/reads.py"
+ROLE_TESTS = ("tests/unit/paxos/replication/test_follower_reads.py",)
+PRIORITY_TESTS = ("tests/unit/paxos/leader/test_priority.py",)
+
+MUTANTS = (
+    Mutant(
+        "a follower uses its own commit position as the read index",
+        17,
+        (
+            Change(
+                REPLICA,
+                "        return self._follower_reads.read(read_id)\n",
+                "        from .effects import ReadReady\n\n"
+                "        self._outbox.reads.append(ReadReady(self._local_state.chosen_through, (read_id,)))\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "a follower's read joins a request that was already sent",
+        18,
+        (Change(FOLLOWER, "self._waiting.append(read_id)", "(self._asked or self._waiting).append(read_id)"),),
+        tests=ROLE_TESTS,
+    ),
+    Mutant(
+        "a follower takes a late reply for its current request",
+        18,
+        (Change(FOLLOWER, "message.request == self._request and self._asked", "self._asked"),),
+        tests=ROLE_TESTS,
+    ),
+    Mutant(
+        "a leader sends a read index without a confirmation",
+        17,
+        (
+            Change(
+                LEADER,
+                "        self._followers_waiting[follower] = message.request\n",
+                "        self._outbox.send(follower, ReadIndexReply(message.request, self._ballot, self._slot))\n",
+            ),
+        ),
+    ),
+    Mutant(
+        "a follower's request joins a round that is in flight",
+        18,
+        (
+            Change(
+                LEADER,
+                "self._followers_waiting[follower] = message.request",
+                "(self._followers_asked if self._is_asking else self._followers_waiting)[follower] = message.request",
+            ),
+        ),
+        tests=ROLE_TESTS,
+    ),
+    Mutant(
+        "a follower asks a leader of an older release for a read index",
+        0,
+        (Change(FOLLOWER, " or not peer.reply.serves_read_index", ""),),
+    ),
+    Mutant(
+        "a node ignores min_slot",
+        0,
+        (Change(NODE_READS, "if read.message.min_slot > self._position.applied_through:", "if False:"),),
+    ),
+    Mutant(
+        "a client accepts an answer below its min_slot",
+        0,
+        (Change("client/core/reads.py", "if message.applied_through < read.min_slot:", "if False:"),),
+    ),
+    Mutant(
+        "a term's fence is counted by each node",
+        0,
+        (
+            Change(
+                REPLICA,
+                "self._proposer.barrier_slot if is_in_term",
+                "Slot(self._leadership.times_leader) if is_in_term",
+            ),
+        ),
+    ),
+    Mutant(
+        "leadership moves to a preferred node without a wait",
+        0,
+        (Change(PRIORITY, "self._ready_rounds[best] < wait_rounds * self._backoff", "False"),),
+        tests=PRIORITY_TESTS,
+    ),
+    Mutant(
+        "leadership moves between nodes of equal priority",
+        0,
+        (Change(PRIORITY, "reply.priority <= election.priority", "reply.priority < election.priority"),),
+        tests=PRIORITY_TESTS,
+    ),
+    Mutant(
+        "leadership moves to a preferred node that is behind",
+        0,
+        (Change(PRIORITY, " and reply.applied_through >= self._positions[0]", ""),),
+        tests=PRIORITY_TESTS,
+    ),
+    Mutant(
+        "the wait for a preferred node does not grow",
+        0,
+        (Change(PRIORITY, "min(2 * self._backoff, BACKOFF_MAX)", "1"),),
+        tests=PRIORITY_TESTS,
+    ),
+)

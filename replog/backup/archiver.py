@@ -3,19 +3,24 @@
 The archiver is an ordinary log reader that resumes where the archive ends. It reports a corrupt archive immediately,
 while the operator can still take a new backup. It never continues across a gap or with another cluster's log.
 
+The archiver keeps the open segment in memory. If a write fails, as on a full disk, it retries the whole segment, and
+stops reading once another segment's worth is waiting.
+
 A cluster that was recreated under the same name has the same id. The archiver therefore reads the archive's last slots
 from the cluster again and compares them.
 """
 
 from __future__ import annotations
 
+import errno
+import math
 import shlex
 import shutil
-import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import trio
@@ -24,6 +29,7 @@ from replog.backup.segment_file import Segment as Segment
 from replog.backup.segment_file import SegmentWriter, end_of, read_segment_header, scrub_archive
 from replog.backup.segment_file import chains as chains
 from replog.backup.segment_file import check_segment as check_segment
+from replog.backup.shipping import run_shipping_command
 from replog.client import Client, LogEntry, connect
 from replog.client.admin.requests import ask_cluster, ask_position, report_backup_progress
 from replog.client.follow import through_outages
@@ -38,6 +44,18 @@ _SEND_AGAIN_S: Final = 5.0
 _LAST_SENDING_S: Final = 30.0
 _DIGESTS_MAX: Final = 64
 _COMPARE_AGAIN_S: Final = 5.0
+_WRITE_AGAIN_S: Final = 1.0
+_REPEAT_TROUBLE_S: Final = 60.0
+_REPORT_AGAIN_S: Final = 300.0
+COMMAND_TIMEOUT_S_MIN: Final = 20.0
+_COMMAND_TIMEOUT_SEGMENTS: Final = 5
+_TIMEOUT_GROWTH_MAX: Final = 32
+_TRANSIENT_ERRNOS: Final = frozenset(
+    (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ENOTCONN, errno.EHOSTDOWN)
+)
+"""The errors of a full disk or an unreachable network share. At startup, any other error is a wrong setting."""
+
+_T = TypeVar("_T")
 
 
 @attrs.frozen(kw_only=True)
@@ -48,6 +66,8 @@ class ArchiveOptions:
         command: A command that ships a segment elsewhere. The segment's path replaces ``{}`` or is appended. The
             archiver retries until the command exits with 0, then deletes older local segments. After a crash it may
             ship a segment twice. If empty, the segments stay in the directory.
+        command_timeout_s: Kill and retry a command that runs for this long. If None, the limit is five times
+            ``segment_s`` and at least 20 s, and it doubles after each timeout, so that a slow upload still finishes.
         segment_bytes: Close a segment when its slot values reach this size.
         segment_s: Close a segment at this age.
         begins_anew: Start a new chain of segments, even if the log no longer has the slots after the archive's end.
@@ -56,6 +76,7 @@ class ArchiveOptions:
     """
 
     command: str = ""
+    command_timeout_s: float | None = None
     segment_bytes: int = SEGMENT_BYTES
     segment_s: float = SEGMENT_S
     begins_anew: bool = False
@@ -103,7 +124,16 @@ class Archiver:
         """The highest slot that is archived or was received."""
         self._is_same_log = False
         """Whether the cluster's log was verified to continue this archive."""
-        self._writer: SegmentWriter | None = None
+        self._open: list[tuple[Slot, bytes]] = []
+        """The slots of the open segment."""
+        self._open_bytes = 0
+        self._unwritten: list[tuple[Slot, bytes]] = []
+        """The slots of a closed segment that is not durable yet. A retry writes the same slots under the same name."""
+        self._agreed: dict[Slot, str] = {}
+        """The digests that a quorum had confirmed when that segment was closed."""
+        self._is_writing = trio.Lock()
+        self._is_broken = False
+        self._shipped_through = Slot(0)
         self._begun_at_s = 0.0
         self._digests: dict[Slot, str] = {}
         """The state digests that a node reported for recent slots."""
@@ -123,10 +153,10 @@ class Archiver:
                 every node has compacted the slots after the archive's end.
             Damaged: The archive is corrupt. The message says where.
             Unavailable: No node answers at startup. The archiver waits through later outages.
-            OSError: The archive cannot be written.
+            OSError: The archive cannot be opened. The archiver waits through a full disk and through later errors.
         """
-        self._folder.mkdir(parents=True, exist_ok=True)
-        lock = DirectoryLock(self._folder)
+        await self._retrying(partial(self._folder.mkdir, parents=True, exist_ok=True), is_starting=True)
+        lock = await self._retrying(partial(DirectoryLock, self._folder), is_starting=True)
         try:
             await self._follow()
         finally:
@@ -142,9 +172,45 @@ class Archiver:
             try:
                 await self._read(client, first)
             finally:
-                self._close()
-                with trio.move_on_after(_LAST_SENDING_S, shield=True):
-                    await self._send_all()
+                nursery.cancel_scope.cancel()  # a task that retries holds a lock
+                with trio.CancelScope(shield=True):
+                    await self._finish()
+
+    async def _finish(self) -> None:
+        """Write and ship what is left, without waiting for long. The next run repeats whatever fails."""
+        try:
+            async with self._is_writing:
+                while not self._is_broken and (self._unwritten or self._take_open()):
+                    self._note_written(self._write_segment())
+        except OSError as error:
+            self._on_trouble(f"{self._describe(error)}; the next run reads the last slots from the cluster again")
+        with trio.move_on_after(_LAST_SENDING_S):
+            await self._send_all()
+        if self._unsent:
+            self._on_trouble(f"{self._unsent[0].path} was not shipped; the next run ships it and any later segments")
+
+    async def _retrying(self, operation: Callable[[], _T], *, is_starting: bool = False) -> _T:
+        """Run a file operation in a thread until it succeeds. With ``is_starting``, retry only transient errors."""
+        reported_at_s = -math.inf
+        while True:
+            try:
+                result = await trio.to_thread.run_sync(operation)
+            except OSError as error:
+                if is_starting and error.errno not in _TRANSIENT_ERRNOS:
+                    raise
+                if trio.current_time() >= reported_at_s + _REPEAT_TROUBLE_S:
+                    reported_at_s = trio.current_time()
+                    self._on_trouble(
+                        f"{self._describe(error)}; retrying. Fix this before the cluster compacts the unarchived slots."
+                    )
+                await trio.sleep(_WRITE_AGAIN_S)
+            else:
+                if reported_at_s > -math.inf:
+                    self._on_trouble(f"{self._folder} works again")
+                return result
+
+    def _describe(self, error: OSError) -> str:
+        return f"{error.filename or self._folder}: {error.strerror}"
 
     async def _read(self, client: Client, first: Slot) -> None:
         """Archive the log from slot ``first`` on, after checking that the earlier slots match the archive's end."""
@@ -157,7 +223,7 @@ class Archiver:
                 async for entry in entries:
                     has_received = True
                     if entry.slot >= first:
-                        self._add(entry)
+                        await self._add(entry)
                     elif entry.value != self._end[entry.slot]:
                         raise ClusterReplaced(
                             f"the running cluster has a different value at slot {entry.slot:,} than the archive"
@@ -178,9 +244,9 @@ class Archiver:
         """Poll the cluster's last slot periodically and compare it with the archive's.
 
         Raise ``Refused`` if the cluster is behind the archive, which means that it was recreated. Report a stall if the
-        cluster's log grows while the archiver receives nothing.
+        cluster's log grows while the archiver receives nothing. Repeat the progress report for nodes that missed it.
         """
-        standstill = StallDetector()
+        standstill, reported_at_s = StallDetector(), trio.current_time()
         while True:
             through, position = self._through, None
             with suppress(ConfigError):  # certificates may be half copied right now
@@ -189,11 +255,14 @@ class Archiver:
                 raise self._other_log(
                     f"the running cluster has not reached slot {through:,}, which is already archived"
                 )
-            if position is not None and standstill.is_new(through, position):
+            if position is not None and not self._unwritten and standstill.is_new(through, position):
                 self._on_trouble(
                     f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster is at "
                     f"slot {position:,}; run `replog status` to check the connections between the nodes"
                 )
+            if trio.current_time() >= reported_at_s + _REPORT_AGAIN_S:
+                reported_at_s = trio.current_time()
+                await self._report_progress()
             await trio.sleep(_COMPARE_AGAIN_S)
 
     def _other_log(self, how: str) -> Refused:
@@ -215,7 +284,7 @@ class Archiver:
                 (status.compacted_through for status in statuses.values() if status.chosen_through), default=0
             )
         )
-        found = chains(self._folder)
+        found = await self._retrying(partial(chains, self._folder), is_starting=True)
         if found and found[-1][-1].facts.cluster_id != self._cluster_id:
             raise Refused(
                 f"{self._folder} is the archive of cluster {found[-1][-1].facts.cluster_id}, not of "
@@ -227,10 +296,12 @@ class Archiver:
         last = found[-1][-1]
         self._through = max(self._through, last.facts.last_slot)
         with suppress(*[Damaged] * self._options.begins_anew):  # corruption may be the reason for the new chain
-            self._end = {slot: value for slot, value in end_of(found[-1]).items() if slot >= log_begins}
+            end = await self._retrying(partial(end_of, found[-1]), is_starting=True)
+            self._end = {slot: value for slot, value in end.items() if slot >= log_begins}
         if not self._options.begins_anew:
             self._last = last
             self._unsent = list(found[-1]) if self._words else []
+            self._shipped_through = Slot(0) if self._words else last.facts.last_slot
             if last.facts.last_slot + 1 < log_begins:
                 raise self._gap(f"the cluster's log begins at slot {log_begins:,}")
         return Slot(max(log_begins, last.facts.last_slot + 1))
@@ -246,25 +317,25 @@ class Archiver:
 
     # --- segments ---
 
-    def _add(self, entry: LogEntry) -> None:
-        if self._writer is None:
-            self._writer = SegmentWriter(self._folder, self._cluster_id, self._last)
+    async def _add(self, entry: LogEntry) -> None:
+        if not self._open:
             self._begun_at_s = trio.current_time()
-        self._writer.add(entry.slot, entry.value)
+        self._open.append((entry.slot, entry.value))
+        self._open_bytes += len(entry.value)
         self._through = entry.slot
-        if self._writer.value_bytes >= self._options.segment_bytes:
-            self._close()
+        if self._open_bytes >= self._options.segment_bytes:
+            await self._close()
 
     async def _close_in_time(self, client: Client) -> None:
         while True:
             await trio.sleep(_TICK_S)
             await self._record_digest(client)
-            if self._writer is not None and trio.current_time() >= self._begun_at_s + self._options.segment_s:
-                self._close()
+            if self._open and trio.current_time() >= self._begun_at_s + self._options.segment_s:
+                await self._close()
 
     async def _record_digest(self, client: Client) -> None:
         """Record a node's state digest, so that a restore can detect a replay that produces a different state."""
-        if self._writer is None:
+        if not self._open:
             return
         with suppress(ReplogError):
             status = await client.status(timeout=1.0)
@@ -278,20 +349,39 @@ class Archiver:
             for slot in sorted(self._digests)[:-_DIGESTS_MAX]:
                 del self._digests[slot]
 
-    def _close(self) -> None:
-        """Finish writing the open archive segment, after checking that the previous segment file is unchanged."""
-        if self._writer is None:
-            return
-        writer, self._writer = self._writer, None
+    async def _close(self) -> None:
+        """Write the open segment, and wait for as long as the disk fails."""
+        async with self._is_writing:
+            if self._unwritten or self._take_open():
+                self._note_written(await self._retrying(self._write_segment))
+
+    def _take_open(self) -> bool:
+        """Make the open segment the next one to write, and return whether it has any slots."""
+        self._unwritten, self._open, self._open_bytes = self._open, [], 0
+        self._agreed = {slot: digest for slot, digest in self._digests.items() if slot <= self._agreed_through}
+        return bool(self._unwritten)
+
+    def _write_segment(self) -> Segment:
+        """Write the closed segment, after checking that the previous segment file is unchanged."""
         if self._last is not None and not (
             self._last.path.exists() and read_segment_header(self._last.path) == self._last
         ):
+            self._is_broken = True
             raise Damaged(
                 f"{self._last.path}, the archive's last segment, is missing or was replaced; put the original back."
             )
-        agreed = {slot: digest for slot, digest in self._digests.items() if slot <= self._agreed_through}
-        self._last = writer.finish(agreed)
-        self._unsent.append(self._last)
+        writer = SegmentWriter(self._folder, self._cluster_id, self._last)
+        try:
+            for slot, value in self._unwritten:
+                writer.add(slot, value)
+            return writer.finish(self._agreed)
+        except OSError:
+            writer.discard()
+            raise
+
+    def _note_written(self, segment: Segment) -> None:
+        self._last, self._unwritten = segment, []
+        self._unsent.append(segment)
         self._has_unsent.set()
 
     async def _scrub_forever(self) -> None:
@@ -300,7 +390,12 @@ class Archiver:
             looks, is_more = scrub_archive(self._folder), True
             while is_more:
                 await trio.sleep(self._options.look_every_s)
-                is_more = await trio.to_thread.run_sync(next, looks, False)
+                try:
+                    is_more = await trio.to_thread.run_sync(next, looks, False)
+                except OSError as error:
+                    self._on_trouble(f"cannot verify the archive: {self._describe(error)}; retrying")
+                    await trio.sleep(_REPEAT_TROUBLE_S)
+                    break
 
     # --- shipping ---
 
@@ -319,30 +414,31 @@ class Archiver:
             segment = self._unsent[0]
             if self._words:
                 await self._send(segment)
-                if self._sent is not None:
-                    self._sent.path.unlink(missing_ok=True)  # the newest segment stays, because the next links to it
+                if self._sent is not None:  # the newest segment stays, because the next links to it
+                    await self._retrying(partial(self._sent.path.unlink, missing_ok=True))
                 self._sent = segment
             self._unsent.remove(segment)
             self._on_segment(segment)
-            if self._is_same_log:
-                with suppress(ReplogError):
-                    await report_backup_progress(
-                        self._members, self._cluster_id, archived_through=segment.facts.last_slot
-                    )
+            self._shipped_through = segment.facts.last_slot
+            await self._report_progress()
+
+    async def _report_progress(self) -> None:
+        if self._is_same_log and self._shipped_through:
+            with suppress(ReplogError):
+                await report_backup_progress(self._members, self._cluster_id, archived_through=self._shipped_through)
 
     async def _send(self, segment: Segment) -> None:
         """Run the shipping command for ``segment`` until it succeeds."""
-        path = str(segment.path)
+        path, options = str(segment.path), self._options
         words = [word.replace("{}", path) for word in self._words]
-        while True:
-            try:
-                done = await trio.run_process(words, check=False, capture_stderr=True, stdin=subprocess.DEVNULL)
-                if not done.returncode:
-                    return
-                how = f"exited with code {done.returncode}: {done.stderr.decode(errors='replace').strip()[-200:]}"
-            except OSError as error:  # the program is being replaced, or memory is short
-                how = f"can't be run: {error.strerror}"
-            self._on_trouble(f"{path}: {words[0]} {how}; retrying")
+        timeout_s = options.command_timeout_s or max(
+            COMMAND_TIMEOUT_S_MIN, _COMMAND_TIMEOUT_SEGMENTS * options.segment_s
+        )
+        timeout_s_max = options.command_timeout_s or _TIMEOUT_GROWTH_MAX * timeout_s
+        while failure := await run_shipping_command(words, timeout_s):
+            self._on_trouble(f"{path}: {words[0]} {failure.reason}; retrying")
+            if failure.is_timeout:
+                timeout_s = min(2 * timeout_s, timeout_s_max)
             await trio.sleep(_SEND_AGAIN_S)
 
 

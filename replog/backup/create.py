@@ -115,6 +115,7 @@ async def take_backup(
     is_compared: bool = True,
     tls: TlsChoice = None,
     progress: Progress = lambda _done, _all: None,
+    deliver: Callable[[Path], None] = lambda _path: None,
 ) -> tuple[Path, BackupFacts]:
     """Back up a running cluster, and return the file's path and header.
 
@@ -129,6 +130,7 @@ async def take_backup(
         is_compared: Whether a quorum must confirm the state. Pass False if the cluster has lost its quorum.
         tls: As for ``connect``. The client needs the roles ``read`` and ``backup``.
         progress: Called with the bytes received and the estimated total.
+        deliver: Called with the finished file, to copy it elsewhere. The nodes learn of the backup only if it returns.
 
     Raises:
         Unavailable: No node or no leader answered in time, the transfer stalled, or no quorum confirmed the state.
@@ -163,6 +165,7 @@ async def take_backup(
         await anyio.to_thread.run_sync(writer.finish, facts, path)
     finally:
         writer.close()
+    deliver(path)
     if is_compared:
         await report_backup_progress(
             source.members.values(), source.cluster_id, backup_time_ms=facts.made_at_ms, tls=tls

@@ -131,11 +131,23 @@ class SegmentWriter:
         )
         write_at(self._descriptor, self._partial, encode_page(_KIND, _VERSION, facts), 0)
         os.fsync(self._descriptor)
-        os.close(self._descriptor)
+        self._close()
         path = self._folder / f"{self._first:020}-{self._last:020}{_ENDING}"
         self._partial.rename(path)
         fsync_directory(self._folder)
         return read_segment_header(path)
+
+    def discard(self) -> None:
+        """Close and delete the temporary file of a segment that was not finished. Never raises."""
+        with suppress(OSError):
+            self._close()
+        with suppress(OSError):
+            self._partial.unlink()
+
+    def _close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
 
 
 def read_segment_header(path: Path) -> Segment:

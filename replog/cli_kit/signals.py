@@ -19,6 +19,10 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING
 
+from replog.command_start import end_at_once
+
+from .printing import flush_or_discard, note
+
 if TYPE_CHECKING:
     import trio
 
@@ -57,6 +61,56 @@ def _reset_handlers_in_child() -> None:
 
 
 os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_reset_handlers_in_child)
+
+
+@contextmanager
+def cleaning_up_on_termination() -> Iterator[None]:
+    """Treat SIGTERM, and the SIGHUP of a closed terminal, like Ctrl-C, so that a job removes its temporary files.
+
+    After the block has unwound, the process ends by the same signal, as shells and supervisors expect.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    received: list[tuple[int, float]] = []
+    pid = os.getpid()
+
+    def on_signal(number: int, frame: FrameType | None) -> None:
+        is_forced = received and number == signal.SIGTERM and time.monotonic() - received[0][1] >= DEBOUNCE_S
+        if is_forced or os.getpid() != pid:
+            end_at_once(number)
+        if not received:
+            received.append((number, time.monotonic()))
+            interrupt = signal.getsignal(signal.SIGINT)  # trio's handler defers the exception to a safe point
+            (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
+
+    numbers = [signal.SIGTERM, *[signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) is signal.SIG_DFL)]
+    before = {number: signal.signal(number, on_signal) for number in numbers}
+    try:
+        with _sigint_handled():
+            yield
+    finally:
+        if received:
+            note(("stopped:", "bold red"), f" interrupted by {signal.Signals(received[0][0]).name}")
+            flush_or_discard()
+            end_at_once(received[0][0])
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+@contextmanager
+def _sigint_handled() -> Iterator[None]:
+    """Block SIGINT instead of ignoring it, as a shell's background job does. trio installs its handler only then."""
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+        yield
+        return
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 @contextmanager

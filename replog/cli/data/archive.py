@@ -27,6 +27,7 @@ def archive(
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
     command: Annotated[str, Parameter(metavar="WORDS", show_default=False)] = "",
+    command_timeout: Seconds | None = None,
     every: Seconds = 60.0,
     begin_anew: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     check: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
@@ -35,7 +36,7 @@ def archive(
     """Archive a running cluster's log for point-in-time recovery, until Ctrl-C or SIGTERM.
 
     Archiving resumes from the last segment in the directory. `replog restore --archive` replays the segments on top of
-    a backup. Run this command as a service; it exits on errors.
+    a backup. Run this command as a service. It waits out a full disk, a failing `--command` and cluster outages.
 
     Example: `replog archive log-archive --every 30`
 
@@ -43,6 +44,8 @@ def archive(
         folder: The archive directory, created if absent. Use one per cluster.
         command: A command to run on each closed segment, such as an upload. The segment's path replaces {} or is
             appended. Older segments are then deleted locally.
+        command_timeout: Kill and retry a command that runs for this long. By default, the limit is five times `--every`
+            and at least 20 s, and it doubles after each timeout.
         every: Close a segment at this age, or at 32 MiB. This bounds the data lost if the whole cluster is lost.
         begin_anew: Continue even if there is a gap after the archive's last slot. Take a new backup afterwards.
         check: Verify all existing segments and exit, with code 5 if the archive is corrupt.
@@ -54,7 +57,9 @@ def archive(
     if check:
         return _check(folder, is_json=json)
 
-    options = ArchiveOptions(command=command, segment_s=every, begins_anew=begin_anew)
+    options = ArchiveOptions(
+        command=command, command_timeout_s=command_timeout, segment_s=every, begins_anew=begin_anew
+    )
     trio.run(_run_until_signal, Archiver(endpoints, folder, options, partial(_print_segment, is_json=json), note).run)
     return ExitCode.OK
 

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, redirect_stdout
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
+from replog.cli.support import backup_streams
+from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import machine_maker
 from replog.cli.support.progress import bytes_progress
 from replog.cli.support.status_table import format_bytes
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints
 from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import Damaged, Refused
 from replog.wire.status import format_moment
 
@@ -21,8 +28,9 @@ if TYPE_CHECKING:
     from replog.backup.retention import StoredBackup
 
 
+@cleaning_up_on_termination()
 def create(
-    target: Path,
+    target: PathOrDash,
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,
@@ -39,8 +47,8 @@ def create(
     Example: `replog backup create backups --endpoints 10.0.0.1:7101`
 
     Args:
-        target: A directory, created if absent, in which each backup gets a unique name; or a file name that ends in
-            .backup.
+        target: A directory, created if absent, in which each backup gets a unique name; a file name that ends in
+            .backup; or - for stdout. For stdout or a pipe, TMPDIR needs room for the backup.
         node: The node to read from. Defaults to a learner or a follower.
         directory: Read directly from the data directory of a running node on this host. This halves the work and puts
             none of it on the node.
@@ -50,18 +58,35 @@ def create(
 
     from replog.backup.create import take_backup
 
-    async def take() -> tuple[Path, BackupFacts]:
+    async def take(place: Path, deliver: Callable[[Path], None] = lambda _path: None) -> tuple[Path, BackupFacts]:
         with bytes_progress("reading the state") as progress:
             return await take_backup(
-                endpoints, target, node=node, directory=directory, is_compared=not unchecked, progress=progress
+                endpoints,
+                place,
+                node=node,
+                directory=directory,
+                is_compared=not unchecked,
+                progress=progress,
+                deliver=deliver,
             )
 
-    path, facts = trio.run(take)
-    with done("the backup was taken"):
+    with ExitStack() as stack:
+        if backup_streams.is_output_stream(target):
+            stack.enter_context(backup_streams.needing_space(target, "Free some space there, or change TMPDIR."))
+            stream = stack.enter_context(backup_streams.output_stream(target))
+            spool = stack.enter_context(backup_streams.spool_directory())
+            _, facts = trio.run(take, spool, partial(backup_streams.copy_to_stream, stream=stream, name=target))
+            path = target
+        else:
+            stack.enter_context(backup_streams.needing_space(target, "Free some space, and run the command again."))
+            path, facts = trio.run(take, target)
+    report = sys.stderr if backup_streams.is_stdout(target) else sys.stdout
+    with done("the backup was taken"), redirect_stdout(report):
         _print(path, facts, is_json=json)
 
 
-def inspect(path: Path, /, *, json: AsJson = False) -> int:
+@cleaning_up_on_termination()
+def inspect(path: PathOrDash, /, *, json: AsJson = False) -> int:
     """Show the metadata of a backup, or list the backups in a directory.
 
     To check a backup's contents, use `replog backup verify`.
@@ -69,12 +94,12 @@ def inspect(path: Path, /, *, json: AsJson = False) -> int:
     Example: `replog backup inspect backups`
 
     Args:
-        path: A backup file, or a directory of backups.
+        path: A backup file, a directory of backups, or - for stdin.
     """
     from replog.backup import BackupFile
 
     if not path.is_dir():
-        with BackupFile(path) as backup:
+        with readable_backup(path) as file, BackupFile(file) as backup:
             _print(path, backup.facts, is_json=json)
         return ExitCode.OK
     found, damaged = [], []
@@ -94,8 +119,9 @@ def inspect(path: Path, /, *, json: AsJson = False) -> int:
     return ExitCode.DAMAGED if damaged else ExitCode.OK
 
 
+@cleaning_up_on_termination()
 def verify(
-    path: Path,
+    path: PathOrDash,
     /,
     *,
     state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
@@ -103,12 +129,12 @@ def verify(
 ) -> int:
     """Check a backup by restoring it into a temporary directory. Exits with code 5 if it is corrupt.
 
-    TMPDIR needs as much free space as the state takes.
+    TMPDIR needs as much free space as the state takes, and twice that for a piped backup.
 
     Example: `replog backup verify backups --state-machine shop_sm:Shop`
 
     Args:
-        path: A backup file, or a directory of backups, of which the newest is checked.
+        path: A backup file; a directory of backups, of which the newest is checked; or - for stdin.
         state_machine: Also run this state machine's invariant checks on the restored state.
     """
     from replog.backup.restore import check_backup
@@ -116,8 +142,8 @@ def verify(
     if path.is_dir():
         path = _list_backups(path)[0].path
     try:
-        with bytes_progress("restoring") as progress:
-            facts, violations = check_backup(path, make_machine=machine_maker(state_machine), progress=progress)
+        with readable_backup(path) as file, bytes_progress("restoring") as progress:
+            facts, violations = check_backup(file, make_machine=machine_maker(state_machine), progress=progress)
     except Damaged as error:
         if json:
             print_json({"path": str(path), "is_intact": False, "problem": str(error)})
@@ -134,7 +160,8 @@ def verify(
     return ExitCode.BUG if violations else ExitCode.OK
 
 
-def install(path: Path, directory: Path, /, *, json: AsJson = False) -> None:
+@cleaning_up_on_termination()
+def install(path: PathOrDash, directory: Path, /, *, json: AsJson = False) -> None:
     """Replace a stopped node's state with a backup.
 
     Use this when the node must not rebuild its state from the log, because old commands would now give different
@@ -143,13 +170,14 @@ def install(path: Path, directory: Path, /, *, json: AsJson = False) -> None:
     Example: `replog backup install latest.backup data`
 
     Args:
-        path: A backup of the node's own cluster. Use a recent one, so that little of the log is replayed.
+        path: A backup of the node's own cluster, or - for stdin. Use a recent one, so that little of the log is
+            replayed.
         directory: The node's data directory.
     """
     from replog.backup.install import install_backup
 
-    with bytes_progress("installing the state") as progress:
-        facts = install_backup(path, directory, progress=progress)
+    with readable_backup(path) as file, bytes_progress("installing the state") as progress:
+        facts = install_backup(file, directory, progress=progress)
     with done("the state was installed"):
         _print(path, facts, is_json=json)
 
@@ -220,7 +248,7 @@ def _print(path: Path, facts: BackupFacts, *, is_json: bool) -> None:
     lines = [
         ("backup", f"{path}, {format_bytes(facts.stream_bytes)}"),
         ("cluster", facts.cluster_id),
-        ("stands at", f"slot {facts.slot:,}, log time {format_moment(facts.log_time_ms)}"),
+        ("position", f"slot {facts.slot:,}, log time {format_moment(facts.log_time_ms)}"),
         ("made", f"{format_moment(facts.made_at_ms)} from {facts.node}, release {facts.release}"),
         ("members", ", ".join(f"{name} at {address or '?'}" for name, address in facts.members.items())),
         ("digest", facts.digest + (", confirmed by a quorum" if facts.is_compared else ", not compared")),

@@ -10,6 +10,7 @@ from cyclopts import Parameter
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text, typed
+from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
@@ -27,6 +28,7 @@ ArchiveFolder = Annotated[
 ]
 
 
+@cleaning_up_on_termination()
 def survey(
     directory: Path,
     /,
@@ -62,6 +64,7 @@ def survey(
         note(("next:", "bold"), f"  read {plan}, then: {command}")
 
 
+@cleaning_up_on_termination()
 def apply(
     plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
 ) -> None:
@@ -104,6 +107,7 @@ def apply(
         note(("then:", "bold"), f"  set data_dir to {directory}, start {name}, and let the others join (`replog join`)")
 
 
+@cleaning_up_on_termination()
 def verify(
     plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
 ) -> None:

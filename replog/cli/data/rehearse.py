@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
+from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import note, print_json, print_line
+from replog.cli_kit.signals import cleaning_up_on_termination
 
 if TYPE_CHECKING:
     from replog.backup.rehearsal import Difference, Rehearsal
@@ -20,8 +22,9 @@ _SHOWN_BYTES_MAX = 200
 _SHOWN_KEYS_MAX = 10
 
 
+@cleaning_up_on_termination()
 def rehearse(
-    backup: Path,
+    backup: PathOrDash,
     /,
     *,
     archive: Path,
@@ -40,7 +43,7 @@ def rehearse(
     Example: `replog upgrade rehearse latest.backup --archive wal --state-machine app:Accounts --old-path ../previous`
 
     Args:
-        backup: A file written by `replog backup create`.
+        backup: A file written by `replog backup create`, or - for stdin.
         archive: A directory written by `replog archive`, which continues after the backup.
         state_machine: The new code.
         old_state_machine: The code that the cluster ran. With `--old-path` or `--old-python`, it defaults to the same
@@ -53,8 +56,8 @@ def rehearse(
     machine, old = load_machine(state_machine), None
     if old_state_machine or old_path or old_python:
         old = rehearsal.OldCode(state_machine=old_state_machine or state_machine, path=old_path, python=old_python)
-    with bytes_progress("replaying") as progress:
-        result = rehearsal.rehearse(backup, archive, machine, old, progress)
+    with readable_backup(backup) as file, bytes_progress("replaying") as progress:
+        result = rehearsal.rehearse(file, archive, machine, old, progress)
     if json:
         print_json(result)
     else:

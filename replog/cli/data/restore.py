@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import Parameter
 
 from replog.cli.node.init import node_option, parse_members
+from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.options import AsJson, WholeNumber
 from replog.cli_kit.printing import done, note, print_json, print_text
+from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
@@ -24,8 +26,9 @@ if TYPE_CHECKING:
     from replog.backup.restore import Restored, RestoreTarget
 
 
+@cleaning_up_on_termination()
 def restore(
-    backup: Path,
+    backup: PathOrDash,
     directory: Path,
     /,
     *,
@@ -47,7 +50,7 @@ def restore(
     Example: `replog restore latest.backup data --member n1=10.0.0.1:7101`
 
     Args:
-        backup: A file written by `replog backup create`.
+        backup: A file written by `replog backup create`, or - for stdin. For a piped backup, TMPDIR needs room for it.
         directory: The node's new data directory. It must be empty or absent.
         node: The node that this directory is for.
         member: A voter of the new cluster. Repeat for each voter. Defaults to the members in the backup.
@@ -60,16 +63,15 @@ def restore(
     """
     from replog.backup.restore import restore_backup
 
-    members = _founders(backup, member)
-    own = _own(node, members)
-    point = _point(archive, slot, time, state_machine)
-    with bytes_progress("restoring") as progress:
+    point, cluster_id = _point(archive, slot, time, state_machine), _cluster(cluster)
+    with readable_backup(backup) as file, bytes_progress("restoring") as progress:
+        members = _founders(file, member)
         restored = restore_backup(
-            backup,
+            file,
             directory,
-            node=own,
+            node=_own(node, members),
             founders=tuple(members),
-            cluster=_cluster(cluster),
+            cluster=cluster_id,
             point=point,
             progress=progress,
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -189,8 +190,10 @@ class BackupFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # or opening a pipe would block
         try:
+            if stat.S_ISFIFO(os.fstat(self._descriptor).st_mode):
+                raise Refused(f"{path} is a pipe; save the backup to a regular file, and specify that file.")
             self.facts = self._read_page()
         except BaseException:
             os.close(self._descriptor)

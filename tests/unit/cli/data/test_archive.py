@@ -27,7 +27,7 @@ def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
     done = replog("archive", tmp_path, *NOBODY)
     lock.release()
-    assert (done.code, "is held by" in done.err) == (4, True)
+    assert (done.code, "held by" in done.err) == (4, True)
     assert replog("archive", tmp_path, *NOBODY).code == 3
 
 

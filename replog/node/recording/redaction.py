@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submissions import (
+    NULL_KEY,
     Commands,
     ControlEntry,
     MalformedSubmission,
@@ -85,8 +86,10 @@ class Contents:
             submission = decode_submission(data)
         except MalformedSubmission:
             return bytes(len(data))
-        if isinstance(submission, SessionSettings | ControlEntry):
-            return data  # contains no application data
+        if isinstance(submission, ControlEntry) or (
+            isinstance(submission, SessionSettings) and submission.key == NULL_KEY
+        ):
+            return data  # contains no application data; a client's forged settings can contain its session key
         hidden = replace(submission, key=self.key(submission.key))
         if isinstance(hidden, Commands):
             hidden = replace(hidden, payloads=[bytes(len(payload)) for payload in hidden.payloads])

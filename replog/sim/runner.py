@@ -118,7 +118,8 @@ class Simulation:
             are_members_changed=changes,
             are_commands_long=are_long,
             is_deploy_given=deployed is not None,
-            may_start_old=version_range(workload.machine())[0] == 1,
+            # The oldest cluster version has no timers, and no service has ever run on it.
+            may_start_old=version_range(machine := workload.machine())[0] == 1 and not isinstance(machine, Service),
         )
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
@@ -385,10 +386,10 @@ def run_seed(
         sentence = f"{type(error).__name__}: {error} ({os.path.basename(where.filename)}:{where.lineno})"
         return simulation.result(Violation("assertion", sentence))
     if deploy is None and isinstance(simulation.workload.machine(), Service):
-        checker = simulation.checker
+        checker, random = simulation.checker, simulation.scheduler.stream("sandbox")
         log = [checker.chosen[Slot(slot)] for slot in range(1, checker.chosen_through + 1)]
         with repeat_interrupts():
-            violation = check_service(simulation.workload.machine, simulation.session_options, log, violation)
+            violation = check_service(simulation.workload, random, simulation.session_options, log, violation)
     return simulation.result(violation)
 
 

@@ -19,19 +19,19 @@ from replog.service.methods import Method
 from replog.service.service import Service
 from replog.service.shapes import Shape, pack
 
-_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
+START: Final = datetime(2025, 12, 1, tzinfo=UTC)
 """The log time at which a simulation starts."""
 _POOLS: Final[Mapping[type, tuple[Sequence[Any], Sequence[Any]]]] = {
     type(None): ([None], [None]),
     bool: ([False, True], [False, True]),
-    int: ([1, 1, 2, 2, 3, 4, 5], [0, 0, -1, 7, 10, 100, 1000]),
+    int: ([1, 1, 2, 2, 3, 4, 5], [0, 0, -1, -100, 10, 100, 1000]),
     float: ([0.5, 1.0, 2.5], [0.0, -1.0, 1e9]),
     Decimal: ([Decimal(1), Decimal("2.50"), Decimal(10)], [Decimal(0), Decimal(-1), Decimal("0.001")]),
     str: (["a", "b", "c"], ["", "ab", "a/b", "é"]),
     bytes: ([b"a", b"b", b"c"], [b"", b"\x00", b"\xff"]),
     UUID: ([UUID(int=number) for number in (1, 2, 3)], [UUID(int=0)]),
     timedelta: ([timedelta(seconds=seconds) for seconds in (0.2, 0.5, 2)], [timedelta(hours=1)]),
-    datetime: ([_START + timedelta(seconds=seconds) for seconds in (1, 3, 10)], [_START - timedelta(days=1)]),
+    datetime: ([START + timedelta(seconds=seconds) for seconds in (1, 3, 10)], [START - timedelta(days=1)]),
     date: ([date(2025, 12, day) for day in (1, 2, 3)], [date(2000, 2, 29)]),
     time: ([time(9), time(17, 30)], [time(0)]),
 }

@@ -12,7 +12,8 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from random import Random
+from typing import Any, Final, cast
 
 from replog import testing
 from replog.apply.applier import Applier
@@ -26,6 +27,8 @@ from replog.state_machine import Command, Migration, StateMachine, StateView, ve
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers.violations import Violation
+from .service_workload import START
+from .workload import Workload
 
 RESTART: Final = "restart"
 Step = bytes | timedelta | str
@@ -35,22 +38,50 @@ PAUSE_MAX: Final = timedelta(minutes=1)
 """Clock faults can move log time by years, through which a ``Sandbox`` would run every periodic timer."""
 STEPS_RUN_MAX: Final = 200_000
 """The effort after which shrinking settles for what it has."""
+EXTRA_COMMANDS: Final = 200
+EXTRA_CLIENT: Final = 99
+"""The client number of those commands, which no simulated client has."""
+_BETWEEN_COMMANDS: Final[list[list[Step]]] = [
+    *[[]] * 15,
+    [timedelta(seconds=0.1)],
+    [timedelta(seconds=0.2)],
+    [timedelta(seconds=0.5)],
+    [timedelta(seconds=2)],
+    [RESTART],
+]
 
 
 def check_service(
-    new_service: Callable[[], Any], options: SessionOptions, log: Sequence[bytes], found: Violation | None
+    workload: Workload, random: Random, options: SessionOptions, log: Sequence[bytes], found: Violation | None
 ) -> Violation | None:
     """Return the violation of a finished simulation, with a short example if the service is at fault.
+
+    A simulated cluster spends most of its events on faults, and runs only some dozens of commands. So if it shows
+    nothing, more calls from the workload run in a sandbox, where they are cheap.
 
     Args:
         log: The chosen values, from the first slot on.
         found: What the other checkers have found, or None.
     """
-    replay = _Replay(new_service, options, log)
+    new_service = cast("Callable[[], Service]", workload.machine)
+    replay = _Replay(new_service(), options, log)
+    shrinker = _Shrinker(
+        new_service, datetime.fromtimestamp(replay.start_ms // 1000, UTC) if replay.start_ms else START
+    )
     violation = Violation("state machine", replay.violation) if replay.violation else found
-    if violation is None or not (example := replay.example()):
-        return violation
-    return Violation(violation.checker, f"{violation.sentence}\n  shrunk to:{example}")
+    if violation is not None:
+        example = shrinker.shrunk(replay.steps)[1] or shrinker.shrunk(_with_restarts(replay.steps))[1]
+    else:
+        steps: list[Step] = []
+        for number in range(EXTRA_COMMANDS):
+            steps += [workload.command(random, EXTRA_CLIENT, number), *random.choice(_BETWEEN_COMMANDS)]
+        failure, example = shrinker.shrunk(steps)
+        violation = Violation("state machine", failure) if failure else None
+    return (
+        violation._replace(sentence=f"{violation.sentence}\n  shrunk to:{example}")
+        if violation and example
+        else violation
+    )
 
 
 class _Replay(StateMachine):
@@ -58,14 +89,16 @@ class _Replay(StateMachine):
 
     Attributes:
         violation: The first violated invariant, or "".
+        steps: The commands and pauses up to that violation.
+        start_ms: The log time of the first command, or 0.
     """
 
-    def __init__(self, new_service: Callable[[], Service], options: SessionOptions, log: Sequence[bytes]) -> None:
-        self._new_service, self._service = new_service, new_service()
+    def __init__(self, service: Service, options: SessionOptions, log: Sequence[bytes]) -> None:
+        self._service = service
         self._replog_versions = version_range(self._service)
         self.violation = ""
-        self._steps: list[Step] = []
-        self._start_ms = self._time_ms = 0
+        self.steps: list[Step] = []
+        self.start_ms = self._time_ms = 0
         applier = Applier(self, MemoryStateStore(), options)
         for slot, value in enumerate(log, 1):
             if not self.violation:
@@ -73,10 +106,10 @@ class _Replay(StateMachine):
 
     def apply(self, state: Any, command: Command) -> bytes:
         if not self.violation:
-            if self._start_ms and command.time_ms > self._time_ms:
-                self._steps.append(min(timedelta(milliseconds=command.time_ms - self._time_ms), PAUSE_MAX))
-            self._start_ms, self._time_ms = self._start_ms or command.time_ms, command.time_ms
-            self._steps += [command.payload] if command.session else []
+            if self.start_ms and command.time_ms > self._time_ms:
+                self.steps.append(min(timedelta(milliseconds=command.time_ms - self._time_ms), PAUSE_MAX))
+            self.start_ms, self._time_ms = self.start_ms or command.time_ms, command.time_ms
+            self.steps += [command.payload] if command.session else []
         reply = self._service.apply(state, command)
         self.violation = self.violation or "; ".join(self._service.violations(state))
         return reply
@@ -86,38 +119,6 @@ class _Replay(StateMachine):
 
     def query(self, view: StateView, request: bytes) -> bytes:
         return self._service.query(view, request)
-
-    def example(self) -> str:
-        """Return a short program that shows what is wrong with the service, or "" if the log shows nothing."""
-        start = datetime.fromtimestamp(max(1, self._start_ms // 1000), UTC)
-        shrinker = _Shrinker(self._new_service, start)
-        with_restarts: list[Step] = []
-        for step in self._steps:
-            with_restarts += [RESTART, step] if isinstance(step, bytes) else [step]
-        with _timer_failures_unlogged():
-            steps = next((steps for steps in (self._steps, with_restarts) if shrinker.failure(steps)), None)
-            if steps is None:
-                return ""
-            steps = shrinker.shrink(steps)
-            failure = shrinker.failure(steps) or "the failure does not occur in every run"
-        name = type(self._service).__name__
-        lines = [f"sandbox = Sandbox({name}(), now=datetime.fromisoformat({start.isoformat()!r}))"]
-        lines += [*map(self._source, steps), f"# {failure}"]
-        return "".join(f"\n    {line}" for line in lines)
-
-    def _source(self, step: Step) -> str:
-        if isinstance(step, str):
-            return "sandbox.restart()"
-        if isinstance(step, timedelta):
-            return f"sandbox.advance(timedelta(seconds={step.total_seconds()}))"
-        try:
-            request = decode_request(step)
-            method = self._service._replog_layout.methods[request.method]
-            method.structure(given := request.arguments)
-        except (ValueError, TypeError, KeyError):
-            return f"sandbox.submit({step!r})"
-        arguments = [f"{name}={_literal(given[name])}" for name in method.signature.parameters if name in given]
-        return f"sandbox.call({', '.join([f'{type(self._service).__name__}.{method.name}', *arguments])})"
 
 
 def _literal(value: object) -> str:
@@ -137,11 +138,40 @@ def _timer_failures_unlogged() -> Iterator[None]:
 
 
 class _Shrinker:
+    """Runs steps in sandboxes whose log time begins at ``start``."""
+
     def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
         self._new_service, self._start = new_service, start
+        self._class = type(new_service())
         self._steps_run = 0
 
-    def failure(self, steps: Sequence[Step]) -> str:
+    def shrunk(self, steps: list[Step]) -> tuple[str, str]:
+        """Return what goes wrong in the steps and a short program that shows it, or two empty strings."""
+        with _timer_failures_unlogged():
+            if not (failure := self._failure(steps)):
+                return "", ""
+            steps = self._shrink(steps)
+            failure = self._failure(steps) or failure
+        name = self._class.__name__
+        lines = [f"sandbox = Sandbox({name}(), now=datetime.fromisoformat({self._start.isoformat()!r}))"]
+        lines += [*map(self._source, steps), f"# {failure}"]
+        return failure, "".join(f"\n    {line}" for line in lines)
+
+    def _source(self, step: Step) -> str:
+        if isinstance(step, str):
+            return "sandbox.restart()"
+        if isinstance(step, timedelta):
+            return f"sandbox.advance(timedelta(seconds={step.total_seconds()}))"
+        try:
+            request = decode_request(step)
+            method = self._class._replog_layout.methods[request.method]
+            method.structure(given := request.arguments)
+        except (ValueError, TypeError, KeyError):
+            return f"sandbox.submit({step!r})"
+        arguments = [f"{name}={_literal(given[name])}" for name in method.signature.parameters if name in given]
+        return f"sandbox.call({', '.join([f'{self._class.__name__}.{method.name}', *arguments])})"
+
+    def _failure(self, steps: Sequence[Step]) -> str:
         """Run the steps, and again without restarts. Return the violated invariant or the divergence, or ""."""
         try:
             digests = {self._digest(steps), self._digest([step for step in steps if step != RESTART])}
@@ -163,7 +193,7 @@ class _Shrinker:
                 sandbox.restart(self._new_service())
         return sandbox.digest
 
-    def shrink(self, steps: list[Step]) -> list[Step]:
+    def _shrink(self, steps: list[Step]) -> list[Step]:
         """Return failing steps of which no step, and no optional argument, can be left out."""
         while True:
             before = steps
@@ -180,7 +210,7 @@ class _Shrinker:
 
     def _if_failing(self, candidate: list[Step], otherwise: list[Step]) -> list[Step]:
         is_new = candidate != otherwise and self._steps_run < STEPS_RUN_MAX
-        return candidate if is_new and self.failure(candidate) else otherwise
+        return candidate if is_new and self._failure(candidate) else otherwise
 
 
 def _without_one_argument(step: Step) -> list[Step]:
@@ -193,6 +223,13 @@ def _without_one_argument(step: Step) -> list[Step]:
         return []
     given = request.arguments
     return [pack((request.method, {name: given[name] for name in given if name != left_out})) for left_out in given]
+
+
+def _with_restarts(steps: Sequence[Step]) -> list[Step]:
+    restarting: list[Step] = []
+    for step in steps:
+        restarting += [RESTART, step] if isinstance(step, bytes) else [step]
+    return restarting
 
 
 def _pauses_joined(steps: Sequence[Step]) -> list[Step]:

@@ -166,7 +166,7 @@ def _print_report(report: SimulationReport, again: str) -> None:
     else:
         print_text(("CLEAN", "bold green"), f": {seeds}, no violation")
     for seed, checker, sentence in report.violations:
-        print_text(f"seed {seed}  ", (checker, "bold"), f": {sentence}")
+        _print_violation(sentence, f"seed {seed}  ", (checker, "bold"), ": ")
         print_text(f"  replay: {again} {seed}")
     _print_untested(report)
 
@@ -252,7 +252,16 @@ def _progress(seed_count: int) -> Iterator[Callable[[SeedResult], None]]:
 
 
 def _note_violation(seed: int, checker: str, sentence: str) -> None:
-    note(f"seed {seed}  ", (checker, "bold"), f": {sentence}")
+    first = sentence.partition("\n")[0]
+    note(f"seed {seed}  ", (checker, "bold"), f": {first}")
+
+
+def _print_violation(sentence: str, *heading: str | tuple[str, str]) -> None:
+    """Print a violation after its heading. Its further lines are a shrunk example."""
+    first, *example = sentence.split("\n")
+    print_text(*heading, first)
+    for line in example:
+        print_text(line)
 
 
 class _ProgressLines:
@@ -299,7 +308,7 @@ def _replay(
             ("CLEAN", "bold green"), f": seed {seed}, {result.steps:,} events, {result.slots_chosen:,} slots chosen"
         )
     else:
-        print_text(("VIOLATED", "bold red"), f": seed {seed}, {violation[0]}: {violation[1]}")
+        _print_violation(violation[1], ("VIOLATED", "bold red"), f": seed {seed}, {violation[0]}: ")
     return ExitCode.OK if violation is None else ExitCode.BUG
 
 

@@ -136,6 +136,13 @@ def test_what_is_inside_is_measured_without_a_cluster(command: str, tmp_path: Pa
         }
 
 
+@whole_only
+def test_typed_calls_are_compared_with_bytes_and_with_more_rows(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "services", "--clients", "4", "--connections", "2", "--rows", "30", *SHORT)
+    assert_reproducible(result, "services")
+    assert [(line["load"], line["rate_ratio"] > 0) for line in lines] == [("typed put", True), ("300 rows", True)]
+
+
 def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "embedded", "--clients", "2", "--rounds", "1", "--seconds", "0.05")
     assert_reproducible(result, "embedded")

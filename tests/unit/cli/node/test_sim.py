@@ -63,18 +63,11 @@ def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: st
     assert verdict in done.out
 
 
-def test_the_documented_workload_fits_the_counter_of_the_readme(replog: Replog, tmp_path: Path) -> None:
-    """A command that is refused tests next to nothing; the verdict, which is last, would say so."""
-    root = Path(__file__).parents[4]
-    counter, workload = (
-        next(
-            block
-            for block in re.findall(r"^```python\n(.*?)^```", (root / name).read_text(), re.M | re.S)
-            if word in block
-        )
-        for name, word in (("README.md", "class Counter("), ("docs/guide/testing.md", "def sim_workload("))
-    )
-    (tmp_path / "counter_of_the_pages.py").write_text(f"{workload}\n{counter}")
+@pytest.mark.parametrize("page", ["README.md", "docs/guide/testing.md"])
+def test_the_documented_counters_get_valid_commands(replog: Replog, tmp_path: Path, page: str) -> None:
+    """The service's workload comes from its annotations, and the plain state machine's from ``sim_workload``."""
+    blocks = re.findall(r"^```python\n(.*?)^```", (Path(__file__).parents[4] / page).read_text(), re.M | re.S)
+    (tmp_path / "counter_of_the_pages.py").write_text(next(block for block in blocks if "class Counter(" in block))
     done = replog("sim", "--state-machine", "counter_of_the_pages:Counter", "--seeds", 7, "--steps", 500, "--jobs", 1)
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.out
     assert re.search(r"^of them failed in the state machine +0$", done.out, re.M)

@@ -162,7 +162,9 @@ def test_a_quiet_watch_is_told_its_progress_and_resumes_from_it() -> None:
 def test_a_position_from_another_history_gets_a_snapshot(wrong: dict[str, Any]) -> None:
     stage = Stage()
     first = stage.ask(WatchStart(1, b""))
-    assert stage.ask(msgspec.structs.replace(WatchStart(2, b"", first.slot, first.digest), **wrong)).is_reset
+    answer = stage.ask(msgspec.structs.replace(WatchStart(2, b"", first.slot, first.digest), **wrong))
+    assert isinstance(answer, WatchChanges)
+    assert answer.is_reset
 
 
 def test_a_stalled_watcher_costs_bounded_memory_and_then_gets_a_snapshot() -> None:

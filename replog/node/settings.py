@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import attrs
-from attrs.validators import ge, gt, le
+from attrs.validators import ge, gt
 
 from replog.apply.fingerprint import check_fingerprint
 from replog.apply.sessions import SessionOptions
@@ -69,6 +69,12 @@ class TransportOptions:
     """The send buffer per client. When it is full, the client must reconnect and resend its requests."""
 
 
+def _check_page_bytes(_options: object, attribute: attrs.Attribute[int], value: int) -> None:
+    """Reject a page size that, with one more row of the largest size, would not fit in a frame."""
+    if not 1 <= value <= 16 * MIB:
+        raise ValueError(f"{attribute.name} must be from 1 to {16 * MIB:,}, not {value}")
+
+
 @attrs.frozen(kw_only=True, field_transformer=with_type_checks)
 class NodeOptions:
     """Limits and intervals for one node, outside the Paxos protocol: the ``[node]`` section.
@@ -120,8 +126,8 @@ class NodeOptions:
     """
     watch_linger_s: float = attrs.field(default=60.0, validator=gt(0.0))
     """How long the node goes on keeping recent writes after the last watch has ended, so that it can be resumed."""
-    watch_page_bytes: int = attrs.field(default=256 * KIB, validator=[ge(1), le(16 * MIB)])
-    """The size of a page of a watch's snapshot. A page ends with the row that reaches this size."""
+    watch_page_bytes: int = attrs.field(default=256 * KIB, validator=_check_page_bytes)
+    """The size of a page of a watch's snapshot, up to 16 MiB. A page ends with the row that reaches this size."""
     watch_snapshot_timeout_s: float = attrs.field(default=30.0, validator=gt(0.0))
     """How long a watcher may take to read all pages of its snapshot. The state file cannot reuse pages meanwhile."""
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))

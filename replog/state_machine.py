@@ -71,6 +71,7 @@ class Migration(msgspec.Struct, frozen=True, gc=False):
         cursor: What the previous step returned, or ``b""`` for the first step.
         slot: The log slot that contains the step.
         time_ms: Log time, as in ``Command``.
+        offset: The step's position within the slot.
     """
 
     from_version: int
@@ -78,6 +79,7 @@ class Migration(msgspec.Struct, frozen=True, gc=False):
     cursor: bytes
     slot: Slot
     time_ms: int
+    offset: int = 0
 
 
 class StateView(Protocol):

@@ -163,7 +163,9 @@ class VersionGate:
         """Call the state machine's ``migrate_step``, and encode its result as a command's reply."""
         progress = self.versions.migration
         assert progress is not None
-        migration = Migration(progress.from_version, command.version, progress.cursor, command.slot, command.time_ms)
+        migration = Migration(
+            progress.from_version, command.version, progress.cursor, command.slot, command.time_ms, command.offset
+        )
         cursor = self._machine.migrate_step(state, migration)
         if cursor is None:
             return _DONE

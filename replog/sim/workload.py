@@ -45,8 +45,11 @@ class Workload(Protocol):
         """Return a query for ``client`` to send."""
 
 
-class Register(StateMachine):
-    """The built-in state machine: named registers that count their writes, so a command applied twice is visible."""
+class Register(StateMachine, version=2):
+    """The built-in state machine: named registers that count their writes, so a command applied twice is visible.
+
+    Version 2 marks its replies. Its migration takes five steps, checks their order, and sometimes raises.
+    """
 
     def __init__(self) -> None:
         self._failures = 0
@@ -71,7 +74,17 @@ class Register(StateMachine):
             state.put(b"unseen", name)
         if count % 7 == 0:
             state.delete(name)
-        return b"%s %d @%d" % (before, count, command.time_ms)
+        return b"%s %d @%d" % (before, count, command.time_ms) + b" v2" * (command.version >= 2)
+
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        step = int(migration.cursor or b"0")
+        if state.get(b"migrated", b"0") != b"%d" % step:
+            state.put(b"misstep", migration.cursor)
+        state.put(b"migrated", b"%d" % (step + 1))
+        if migration.slot % 7 == 0:
+            state.put(b"spoiled", b"by a migration step")
+            raise ValueError("a step that raises leaves nothing behind")
+        return b"%d" % (step + 1) if step < 4 else None
 
     def _set_timer(self, state: TimerState, command: Command) -> bytes:
         """Run ``@NAME/DELAY_MS/PAYLOAD``, which cancels if it has no delay. The name ``failing`` raises afterwards."""
@@ -111,6 +124,8 @@ class Register(StateMachine):
     def violations(self, view: StateView) -> Iterable[str]:
         if view.get(b"spoiled") is not None:
             yield "a command that raised left a write behind"
+        if view.get(b"misstep") is not None:
+            yield "a migration step was skipped or ran twice"
         if view.get(b"unseen") is not None:
             yield "a scan did not show what its command had just written"
 

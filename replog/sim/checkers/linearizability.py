@@ -230,6 +230,8 @@ class _Counting(StateMachine):
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
         assert isinstance(state, StagedState)
         self.timers.end_firing(migration.slot)
+        step = Command(migration.cursor, migration.slot, migration.offset, 0, migration.time_ms)
+        self.ran[migration.slot, migration.offset] = Ran(step, b"", False)
         cursor = self.machine.migrate_step(state, migration)
         self.timers.on_succeeded(state.timer_writes)
         return cursor

@@ -116,7 +116,7 @@ class SessionModel:
         self._offset = 0
         for data in batch.submissions:
             while (given := self._ran.get((slot, self._offset))) is not None and not given.command.session:
-                self._offset += 1  # a timer has taken this offset
+                self._offset += 1  # a timer or a migration step has taken this offset
             match decode_submission(data):
                 case Commands() as commands:
                     yield from self._answers(slot, commands, actual)

@@ -52,6 +52,10 @@ FAULTS = {
     "client_dropped",
     # reads on any node, and leader priority
     "follower_read", "min_slot_read", "client_read_refused_behind", "priority_transfer",
+    # upgrades
+    "upgrade_waiting", "upgrade_proposed", "upgrade_migrating", "upgrade_paused", "upgrade_done", "upgrade_unreached",
+    "upgrade_refused", "versions_activated", "version_unsupported", "state_outdated", "migration_paused",
+    "migration_finished",
     # followers of the log
     "follower_moved", "follower_began_anew",
     # strangers

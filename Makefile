@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map docs drill lowest compat clean
+.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map docs deployment drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -90,6 +90,17 @@ docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as
 
 .venv/.docs: constraints-docs.txt | env
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-docs.txt
+	touch $@
+
+VALIDATORS := .venv/deployment/bin
+deployment: .venv/.deployment  ## validate the Dockerfile, the Compose file and the Kubernetes manifests in examples/
+	$(VALIDATORS)/hadolint examples/Dockerfile
+	$(VALIDATORS)/check-jsonschema --builtin-schema vendor.compose-spec examples/compose.yaml
+	$(VALIDATORS)/kubernetes-validate --strict examples/kubernetes.yaml examples/kubernetes-admin.yaml
+
+.venv/.deployment: constraints-deployment.txt | env
+	$(PYTHON) -m venv .venv/deployment
+	$(VALIDATORS)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-deployment.txt
 	touch $@
 
 drill: env  ## back up a shop under load, destroy it, restore it to a point in time and compare (one minute)

@@ -216,8 +216,9 @@ def _enter(
             f"an operator removed {placement.label} from the cluster; stop this node, or let it join again with "
             f"`replog member add {placement.address} --label {placement.label}`"
         )
-    if not any(answer.has_leader for answer in running):
-        return Wait(_describe_no_leader(running, answers))
+    # A single node may have been down for as long as a removed member existed, so a quorum must answer (B5).
+    if not (any(answer.has_leader for answer in running) and membership.is_quorum([one.node for one in running])):
+        return Wait(_describe_no_quorum(running, answers))
     if alive := [one for one in former if any(one == answer.node or one in answer.connected for answer in running)]:
         return Wait(f"{node_name(alive[0])} has the label {placement.label} too and is running; stop one of the two")
     node = membership.unused_from
@@ -228,11 +229,11 @@ def _enter(
     return Join(change, Format(node, membership, genesis, retired), former)
 
 
-def _describe_no_leader(running: list[Running], answers: Mapping[str, Answer]) -> str:
+def _describe_no_quorum(running: list[Running], answers: Mapping[str, Answer]) -> str:
     names = ", ".join(sorted({node_name(answer.node) for answer in running}))
     blank_count = 1 + sum(isinstance(answer, Candidate) for answer in answers.values())
     return (
-        f"the cluster exists but has no leader, and joining needs a quorum (running: {names}; empty volumes: "
+        f"the cluster exists, and joining it needs a quorum with a leader (running: {names}; empty volumes: "
         f"{blank_count}). Start the other members. If a majority of the volumes is lost, keep the others and see "
         '"Lost volumes" in docs/operate/containers.md'
     )

@@ -1,0 +1,1 @@
+"""The deployment files in examples/, run as plain processes in namespaces."""

@@ -1,0 +1,48 @@
+"""Properties of the deployment files that only an orchestrator would exercise."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from .manifests import ROOT, compose, dockerfile, replica_pod, resource
+
+
+def test_unready_pods_are_started_and_can_find_each_other() -> None:
+    """No pod is ready before the cluster is founded, and founding needs every founder."""
+    stateful_set, service = resource("StatefulSet")["spec"], resource("Service")
+    assert stateful_set["podManagementPolicy"] == "Parallel"
+    assert stateful_set["serviceName"] == service["metadata"]["name"]
+    assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)
+    founders = replica_pod(0).environment["REPLOG_BOOTSTRAP_FOUNDERS"].split(",")
+    assert founders == [f"{replica_pod(ordinal).names[1]}:7101" for ordinal in range(stateful_set["replicas"])]
+
+
+def test_the_service_and_the_disruption_budget_select_the_replicas() -> None:
+    labels, budget = resource("StatefulSet")["spec"]["template"]["metadata"]["labels"], resource("PodDisruptionBudget")
+    assert resource("Service")["spec"]["selector"] == budget["spec"]["selector"]["matchLabels"] == labels
+    assert budget["spec"]["maxUnavailable"] == 1
+
+
+def test_each_compose_service_has_its_own_volume_and_waits_for_no_other() -> None:
+    services = compose()["services"].values()
+    assert sorted(service["volumes"][0].split(":")[0] for service in services) == sorted(compose()["volumes"])
+    assert not [service for service in services if "depends_on" in service or "ports" in service]
+
+
+@pytest.mark.long
+def test_the_files_that_the_dockerfile_copies_build_the_package(tmp_path: Path) -> None:
+    for instruction, arguments in dockerfile():
+        if instruction == "COPY" and not arguments.startswith("--from"):
+            *sources, target = arguments.split()
+            for source in sources:
+                (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, tmp_path / target)
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel"], cwd=tmp_path, check=True)
+    (wheel,) = tmp_path.glob("dist/*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        assert {"replog/bootstrap/decision.py", "shop_sm/shop.py"} <= set(archive.namelist())

@@ -1,0 +1,1 @@
+"""A model of bootstrap mode that runs the real decision."""

@@ -29,7 +29,7 @@ def run_command(module: str) -> NoReturn:
     look_here_last()
     import gc
     from importlib import import_module
-    from signal import SIG_DFL, SIGHUP, SIGINT, SIGTERM, default_int_handler, getsignal, signal
+    from signal import SIG_DFL, SIGINT, SIGTERM, default_int_handler, getsignal, signal
 
     handles_sigint = (
         getsignal(SIGINT) is default_int_handler
@@ -38,8 +38,9 @@ def run_command(module: str) -> NoReturn:
         signal(SIGINT, SIG_DFL)
     if os.getpid() == 1:
         signal(SIGTERM, end_at_once)
-    if getsignal(SIGHUP) is SIG_DFL and not has_terminal():
-        signal(SIGHUP, pass_over)
+    hangup = getattr(import_module("signal"), "SIGHUP", None)  # Windows has none
+    if hangup is not None and getsignal(hangup) is SIG_DFL and not has_terminal():
+        signal(hangup, pass_over)
     gc.disable()  # ``cli_kit.run`` enables it again once the command's modules are loaded.
     code = import_module(module).command(sys.argv[1:])
     gc.freeze()

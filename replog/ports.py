@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import random
 import socket
 from contextlib import ExitStack
 from typing import Final
 from weakref import WeakSet
 
+from replog.errors import Refused
+from replog.process.operating_system import is_linux, lock_name, register_at_fork
+
 _PORTS: Final = range(10_000, 32_000)
 """Below the kernel's ephemeral port range, so that an outgoing connection cannot take a port before it is used."""
-_reserved: Final = WeakSet[socket.socket]()
+_reserved: Final = WeakSet[ExitStack]()
 
 
 def free_ports(count: int) -> list[int]:
@@ -43,15 +45,16 @@ def held(port: int) -> ExitStack:
     Raises:
         OSError: The port is already in use or reserved.
     """
-    with ExitStack() as sockets:
-        name = sockets.enter_context(socket.socket(socket.AF_UNIX))
-        bound = sockets.enter_context(socket.socket())
-        _reserved.update((name, bound))
-        # This abstract socket is the lock, because SO_REUSEADDR lets many sockets bind the TCP port.
-        name.bind(f"\0replog port {port}")
+    with ExitStack() as stack:
+        stack.enter_context(_lock(port))  # SO_REUSEADDR lets many sockets bind the TCP port, so that is no lock
+        bound = stack.enter_context(socket.socket())
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind(("127.0.0.1", port))
-        return sockets.pop_all()
+        if not is_linux():
+            bound.close()  # elsewhere, a bound socket would keep the server from listening
+        reservation = stack.pop_all()
+        _reserved.add(reservation)
+        return reservation
 
 
 reserve_port = held
@@ -62,15 +65,23 @@ def is_free(port: int) -> bool:
     with socket.socket() as sock:
         try:
             sock.bind(("127.0.0.1", port))
+            if not is_linux():
+                _lock(port).close()
         except OSError:
             return False
+        except Refused:  # this system has no reservations
+            return True
     return True
+
+
+def _lock(port: int) -> ExitStack:
+    return lock_name(f"replog port {port}")
 
 
 def _close_reservations() -> None:
     """Close the inherited reservations in a forked child, which may outlive the process that made them."""
-    for sock in tuple(_reserved):
-        sock.close()
+    for reservation in tuple(_reserved):
+        reservation.close()
 
 
-os.register_at_fork(after_in_child=_close_reservations)
+register_at_fork(after_in_child=_close_reservations)

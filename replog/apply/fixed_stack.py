@@ -34,6 +34,7 @@ from typing import Any, TypeVar, cast
 
 from replog.process.dedicated import is_process_dedicated
 from replog.process.fork import end_child
+from replog.process.operating_system import register_at_fork
 
 FRAMES = 1000
 """The number of frames that a call may use before Python raises RecursionError."""
@@ -161,7 +162,7 @@ def _forget_thread() -> None:
             set_digits(digits)
 
 
-os.register_at_fork(after_in_child=_forget_thread)
+register_at_fork(after_in_child=_forget_thread)
 
 
 def in_thread(work: Callable[[], _T]) -> _T:

@@ -156,7 +156,7 @@ class Archiver:
             OSError: The archive cannot be opened. The archiver waits through a full disk and through later errors.
         """
         await self._retrying(partial(self._folder.mkdir, parents=True, exist_ok=True), is_starting=True)
-        lock = await self._retrying(partial(DirectoryLock, self._folder), is_starting=True)
+        lock = await self._retrying(partial(DirectoryLock, self._folder, is_required=False), is_starting=True)
         try:
             await self._follow()
         finally:

@@ -31,6 +31,7 @@ import msgspec
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import stamp_of
+from replog.process.operating_system import fsync
 from replog.storage.files.atomic import create_private_file, fsync_directory, write_at
 from replog.storage.files.header import PAGE_BYTES, encode_page, read_page
 
@@ -130,7 +131,7 @@ class SegmentWriter:
             digest=digests.get(known, ""),
         )
         write_at(self._descriptor, self._partial, encode_page(_KIND, _VERSION, facts), 0)
-        os.fsync(self._descriptor)
+        fsync(self._descriptor, self._partial)
         self._close()
         path = self._folder / f"{self._first:020}-{self._last:020}{_ENDING}"
         self._partial.rename(path)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from .completion import Shell, print_completion
 from .exit_codes import ExitCode
+from .files import fsync_file
 from .logging_setup import LogFormat, LogLevel, configure_logging
 from .options import (
     DEV_ENDPOINTS,
@@ -63,6 +64,7 @@ __all__ = [
     "configure_logging",
     "disable_core_dumps",
     "done",
+    "fsync_file",
     "new_app",
     "new_table",
     "note",

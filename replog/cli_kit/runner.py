@@ -11,7 +11,7 @@ import errno
 import gc
 import importlib
 import os
-import resource
+import re
 import signal
 import sys
 import threading
@@ -23,6 +23,7 @@ from typing import Any, TypeGuard
 import cyclopts
 
 from replog.errors import ReplogError, leaves
+from replog.process.operating_system import set_soft_limit
 from replog.process.resources import exhaustion_errno, remedy_of
 
 from .exit_codes import NEXT_STEPS, ExitCode
@@ -100,8 +101,7 @@ def settle_in() -> None:
 
 def write_no_core_dumps() -> None:
     """Disable core dumps, which would contain the application state, private keys and session secrets."""
-    _, hard = resource.getrlimit(resource.RLIMIT_CORE)
-    resource.setrlimit(resource.RLIMIT_CORE, (0, hard))
+    set_soft_limit("RLIMIT_CORE", 0)
 
 
 def run(app: Callable[[Sequence[str]], object], tokens: Sequence[str]) -> int:
@@ -209,7 +209,19 @@ def trouble_of(error: BaseException) -> tuple[str, str, ExitCode]:
         return str(error) or "out of memory.", step, code
     name = os.fsdecode(error.filename) if isinstance(error.filename, bytes) else error.filename
     text = error.strerror or str(error)
+    if not remedy and error.errno is not None:
+        text += "" if " (in " in text else f" (in {_failed_call(error)})"
+        step = "check the device, and that its file system supports this call." if name else ""
     return (text if name is None else f"{name}: {text}"), step, code
+
+
+def _failed_call(error: OSError) -> str:
+    """Return the name of the ``os`` function that raised ``error``, or else of the function that called it."""
+    frames = traceback.extract_tb(error.__traceback__)
+    for frame in reversed(frames[-2:]):  # the last frame may belong to a wrapper
+        if called := re.search(r"\bos\.(\w+)\(", frame.line or ""):
+            return called[1]
+    return frames[-1].name if frames else "a system call"
 
 
 def next_step(error: ReplogError) -> str:

@@ -20,6 +20,7 @@ from types import FrameType
 from typing import TYPE_CHECKING
 
 from replog.command_start import end_at_once
+from replog.process.operating_system import SIGHUP, register_at_fork
 
 from .printing import flush_or_discard, note
 
@@ -30,7 +31,7 @@ Handler = Callable[[int, FrameType | None], object]
 
 DEBOUNCE_S = 0.5
 """Signals that arrive within this time of the first one count as the same shutdown request."""
-_STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+_STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, SIGHUP}
 _scopes: list[trio.CancelScope] = []
 """The cancel scopes that a stop signal cancels. The list is cleared in a forked child."""
 
@@ -53,14 +54,14 @@ def _unblock_signals() -> None:
 def _reset_handlers_in_child() -> None:
     """Restore the default signal handlers in a forked child, then unblock the signals."""
     if _scopes:
-        for number in (signal.SIGTERM, signal.SIGHUP):
+        for number in (signal.SIGTERM, SIGHUP):
             signal.signal(number, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         _unblock_signals()
         _scopes.clear()
 
 
-os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_reset_handlers_in_child)
+register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_reset_handlers_in_child)
 
 
 @contextmanager
@@ -84,7 +85,7 @@ def cleaning_up_on_termination() -> Iterator[None]:
             interrupt = signal.getsignal(signal.SIGINT)  # trio's handler defers the exception to a safe point
             (interrupt if callable(interrupt) else signal.default_int_handler)(signal.SIGINT, frame)
 
-    numbers = [signal.SIGTERM, *[signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) is signal.SIG_DFL)]
+    numbers = [signal.SIGTERM, *[SIGHUP] * (signal.getsignal(SIGHUP) is signal.SIG_DFL)]
     before = {number: signal.signal(number, on_signal) for number in numbers}
     try:
         with _sigint_handled():
@@ -139,11 +140,11 @@ def stopped_by_signals(
 
     def on_signal(number: int, _frame: FrameType | None) -> None:
         """Handle a signal. Python calls this between bytecodes, so it runs even while the event loop is stuck."""
-        if number == signal.SIGHUP and on_hangup is not None and not is_hangup_an_end:
+        if number == SIGHUP and on_hangup is not None and not is_hangup_an_end:
             token.run_sync_soon(on_hangup)
             return
-        before[signal.SIGHUP] = signal.SIG_IGN
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        before[SIGHUP] = signal.SIG_IGN
+        signal.signal(SIGHUP, signal.SIG_IGN)
         first_s = time.monotonic()
 
         def force_exit(number: int, _frame: FrameType | None) -> None:
@@ -156,9 +157,9 @@ def stopped_by_signals(
         token.run_sync_soon(stop, number)
 
     before = {number: signal.getsignal(number) for number in _STOP_SIGNALS}
-    is_hangup_an_end = before[signal.SIGHUP] is signal.SIG_DFL
+    is_hangup_an_end = before[SIGHUP] is signal.SIG_DFL
     for number in _STOP_SIGNALS:
-        if number != signal.SIGHUP or is_hangup_an_end or on_hangup is not None:
+        if number != SIGHUP or is_hangup_an_end or on_hangup is not None:
             signal.signal(number, on_signal)
     _scopes.append(scope)
     try:

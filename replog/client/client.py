@@ -9,7 +9,6 @@ This module holds the public methods and validates their arguments. ``io_loop`` 
 
 from __future__ import annotations
 
-import os
 import random as random_module
 import weakref
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
@@ -23,6 +22,7 @@ from replog.errors import ChangeRefused, ClusterReplaced, OutcomeUnknown, Refuse
 from replog.net.dial import Dial, dial
 from replog.net.tls.credentials import TlsChoice, credentials_of, read_once
 from replog.paxos.effects import NoChangeCode as Code
+from replog.process.operating_system import register_at_fork
 from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ChangeMembersRequest,
@@ -668,4 +668,4 @@ def _forbid_in_child() -> None:
         )
 
 
-os.register_at_fork(after_in_child=_forbid_in_child)
+register_at_fork(after_in_child=_forbid_in_child)

@@ -39,6 +39,7 @@ from replog.storage.datadir.create import cluster_bytes
 from replog.storage.datadir.genesis import copy_genesis_to_state
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import Identity, formatting, open_directory
+from replog.storage.files.file_systems import file_system_warning
 from replog.storage.state.environment import remove_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address
@@ -232,6 +233,8 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         check_certificate(node.transport.trust.credentials, node.identity, config.data_dir, own_address)
         for reason in small_limits(log_store.file_bytes + state_store.file_bytes):
             node.log.warning("limit_too_small", reason=reason)
+        if warning := file_system_warning(directory.log_path) or file_system_warning(directory.state_path):
+            node.log.warning("file_system_unsupported", reason=warning)
         try:
             yield node
         except SetBack as error:

@@ -26,6 +26,7 @@ from replog.joining.membership_changes import promoting, removing, seconds_left,
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free
+from replog.process.operating_system import SIGKILL, require_supported
 from replog.storage.datadir.create import CLUSTER_BYTES, FOUNDING_VERSION, path_of
 from replog.storage.datadir.layout import IDENTITY_FILE, DirectoryLock, format_directory, read_identity
 from replog.wire.addresses import PORT_MAX
@@ -248,7 +249,7 @@ class LocalCluster:
         process = self._processes.pop(name, None)
         self._members.pop(parse_node(name), None)
         if process is not None and process.poll() is None:
-            process.send_signal(signals.SIGKILL)  # it is not a member, so it needs no clean stop
+            process.send_signal(SIGKILL)  # it is not a member, so it needs no clean stop
             await anyio.to_thread.run_sync(process.wait)
         self._config_path(name).unlink(missing_ok=True)
         await anyio.to_thread.run_sync(partial(shutil.rmtree, self.folder / name, ignore_errors=True))
@@ -319,7 +320,7 @@ class LocalCluster:
 
     # --- stopping and starting ---
 
-    def kill(self, name: str, signal: signals.Signals = signals.SIGKILL) -> None:
+    def kill(self, name: str, signal: signals.Signals = SIGKILL) -> None:
         """Send a signal to a node's process.
 
         Args:
@@ -426,6 +427,7 @@ class LocalCluster:
 
 def _check(replicas: object, state_machine: object, base_port: object, settings: object) -> None:
     """Validate the arguments of ``local_cluster`` before anything is written."""
+    require_supported()
     module, _, name = state_machine.partition(":") if isinstance(state_machine, str) else ("", "", "")
     if not module or not name or module == "__main__":
         raise TypeError(f'state_machine must be an importable "module:Class" string, not {state_machine!r:.100}')

@@ -2,11 +2,12 @@
 
 The kernel kills a child when the *thread* that started it ends. So one daemon thread starts all children. A
 ``ThreadPoolExecutor`` thread would not do: it ends with the main thread, which other threads may outlive.
+
+Only Linux has this call. On macOS, children outlive a process that is killed with SIGKILL.
 """
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import subprocess
@@ -14,12 +15,12 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any
 
 import trio
 
-_PR_SET_PDEATHSIG: Final = 1
-_libc = ctypes.CDLL(None)
+from replog.process.operating_system import parent_death_hook
+
 _Starter = SimpleQueue[Callable[[], None]]
 """A queue of functions that the starter thread runs."""
 _starters: dict[int, _Starter] = {}
@@ -43,7 +44,7 @@ def start_child(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
 
     def start() -> None:
         try:
-            started.set_result(_Child(command, preexec_fn=_end_with_parent, **options))
+            started.set_result(_Child(command, preexec_fn=parent_death_hook(), **options))
         except BaseException as error:
             started.set_exception(error)
 
@@ -87,11 +88,6 @@ def _new_starter() -> _Starter:
 def _start_forever(starter: _Starter) -> None:
     while True:
         starter.get()()
-
-
-def _end_with_parent() -> None:
-    """Ask the kernel to kill this child when its parent exits. Runs in the child before exec."""
-    _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _end_unwanted(started: Future[subprocess.Popen[bytes]]) -> None:

@@ -10,14 +10,10 @@ After ``secure``, the same link sends and receives through a ``TlsSocket``.
 
 from __future__ import annotations
 
-import fcntl
 import socket
-import sys
-import termios
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 
 import anyio
 import sniffio
@@ -25,6 +21,7 @@ import trio
 
 from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
+from replog.process.operating_system import set_user_timeout, unacknowledged_bytes
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
 from replog.wire.link_progress import Flow
 from replog.wire.principal import ANONYMOUS
@@ -141,7 +138,7 @@ class Link:
     @property
     def flow(self) -> Flow:
         """The received, acknowledged and unacknowledged byte counts. Reading this costs a system call."""
-        in_flight_bytes = 0 if self.is_closed else _unacknowledged_bytes(self._sock)
+        in_flight_bytes = 0 if self.is_closed else unacknowledged_bytes(self._sock)
         return Flow(self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self._unsent_bytes)
 
     @property
@@ -200,10 +197,7 @@ class Link:
 
     def give_up_after(self, seconds: float) -> None:
         """Set TCP_USER_TIMEOUT, if supported, so that data left unacknowledged for ``seconds`` closes the link."""
-        option = getattr(socket, "TCP_USER_TIMEOUT", None)
-        if option is not None and self._sock.family in (socket.AF_INET, socket.AF_INET6):
-            with suppress(OSError):  # closed meanwhile
-                self._sock.setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
+        set_user_timeout(self._sock, seconds)
 
     def expect(self, kinds: frozenset[Kind], payload_bytes_max: int) -> None:
         """Set the accepted frame kinds and the payload size limit for use after the handshake."""
@@ -366,14 +360,6 @@ def _rest(piece: memoryview, sent: int) -> memoryview:
     """Return the unsent part of ``piece``. Copy it only if a view would keep a much larger buffer alive."""
     rest = piece[sent:]
     return memoryview(bytes(rest)) if 2 * len(rest) < memoryview(piece.obj).nbytes else rest
-
-
-def _unacknowledged_bytes(sock: socket.socket) -> int:
-    """Return the number of sent bytes that the remote host has not acknowledged, or 0 if the OS cannot report it."""
-    count = bytearray(4)
-    with suppress(OSError):
-        fcntl.ioctl(sock, termios.TIOCOUTQ, count)
-    return int.from_bytes(count, sys.byteorder)
 
 
 def address_of(sock: socket.socket) -> str:

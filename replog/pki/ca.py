@@ -32,6 +32,7 @@ from replog.net.tls.credentials import FOLDER_FILES, certificate_in, check_key
 from replog.paxos.ballot import NODE_MAX
 from replog.paxos.labels import is_label
 from replog.storage.files.atomic import write_durably
+from replog.storage.files.file_systems import entries_of
 
 from .ca_directory import (
     AUTHORITIES_FILE,
@@ -94,7 +95,7 @@ class Authority:
                 "them. Use another directory, or rotate the CA with --replace."
             )
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        others = sorted(path.name for path in folder.iterdir() if not path.name.startswith("ca."))
+        others = [name for name in entries_of(folder) if not name.startswith("ca.")]
         if others:  # the chmod below would lock other users out of these files
             raise Refused(f"{folder} is not empty (it has {', '.join(others[:3])}); use an empty or absent directory.")
         folder.chmod(0o700)

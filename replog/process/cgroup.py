@@ -2,17 +2,18 @@
 
 A container runtime or systemd may set the limit on the process's own cgroup or on any ancestor, so the effective limit
 is the smallest one on the path to the root. Both cgroup v1 and v2 are supported. See cgroups(7) for the format of
-``/proc/self/cgroup`` and proc(5) for ``/proc/self/mountinfo``.
+``/proc/self/cgroup``.
 """
 
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
+
+from .mounts import mounts
 
 _UNLIMITED_BYTES_MIN: Final = 2**62
 """cgroup v1 reports "no limit" as a number close to 2**63. cgroup v2 reports it as ``max``."""
@@ -51,18 +52,10 @@ def _limit_files(proc: Path) -> Iterator[Path]:
 
 def _mounts(proc: Path, file_system: str) -> Iterator[tuple[str, str]]:
     """Yield the root cgroup and the mount point of each mount of this type that can hold the memory controller."""
-    for line in _lines(proc / "mountinfo"):
-        mount, _, source = line.partition(" - ")
-        kind, *_, options = source.split(" ")
-        if kind == file_system and (kind == "cgroup2" or "memory" in options.split(",")):
-            root, mount_point = mount.split(" ")[3:5]
-            yield _unescape(root), _unescape(mount_point)
+    for mount in mounts(proc):
+        if mount.kind == file_system and (mount.kind == "cgroup2" or "memory" in mount.options):
+            yield mount.root, mount.point
 
 
 def _lines(path: Path) -> list[str]:
     return [os.fsdecode(line) for line in path.read_bytes().splitlines()]
-
-
-def _unescape(field: str) -> str:
-    """Decode the octal escapes that mountinfo uses for whitespace and backslashes."""
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), field)

@@ -16,6 +16,8 @@ from contextlib import suppress
 from typing import Final, NoReturn, Protocol
 from weakref import WeakSet
 
+from .operating_system import register_at_fork
+
 CHILD_EXIT: Final = 1
 
 
@@ -53,4 +55,4 @@ def _give_up_all() -> None:
         thing.on_forked()
 
 
-os.register_at_fork(after_in_child=_give_up_all)
+register_at_fork(after_in_child=_give_up_all)

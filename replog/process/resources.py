@@ -8,9 +8,7 @@ classifies errors; the node decides what to do.
 from __future__ import annotations
 
 import errno
-import mmap
 import os
-import resource
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -20,9 +18,12 @@ from replog.errors import Lacking
 
 from .cgroup import memory_limit_bytes
 from .dedicated import is_process_dedicated
+from .operating_system import map_privately, open_descriptor_count, resource_limit, set_soft_limit
 
 FILES_RESERVE: Final = 64
 """Descriptors reserved for the stores, their jobs, DNS lookups, logging and recording, beyond those open at startup."""
+_MACOS_FILES_MAX: Final = 10_240
+"""macOS reports no hard limit of open files, but may refuse a soft limit above this (``OPEN_MAX``)."""
 ADDRESS_SPACE_MIN: Final = 4 * 2**30
 """The address space that the stores' memory maps need to grow. With less, a node may exit because a map is full."""
 COMMAND_MEMORY_BYTES: Final = 2**30
@@ -102,29 +103,26 @@ def take_descriptors(wanted: int) -> int:
 
     The limit of a host program stays as it is: its children inherit it, and ``select`` fails above 1,024.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    goal = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    if is_process_dedicated() and soft != resource.RLIM_INFINITY and soft < goal:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (goal, hard))
-            soft = goal
-        except (OSError, ValueError):
-            pass  # a sandbox may refuse; keep the current limit
-    return wanted if soft == resource.RLIM_INFINITY else soft
+    soft, hard = resource_limit("RLIMIT_NOFILE")
+    if soft is None:
+        return wanted
+    goal = wanted if hard is None else min(wanted, hard)
+    if is_process_dedicated():
+        for limit in (goal, min(goal, _MACOS_FILES_MAX)):
+            if soft < limit and set_soft_limit("RLIMIT_NOFILE", limit):  # a sandbox may refuse
+                return limit
+    return soft
 
 
 def descriptors_hard_limit() -> int:
     """Return the hard limit of open files."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return 2**31 if hard == resource.RLIM_INFINITY else hard
+    _, hard = resource_limit("RLIMIT_NOFILE")
+    return 2**31 if hard is None else hard
 
 
 def descriptors_open() -> int:
     """Return the number of descriptors that this process has open."""
-    try:
-        return len(os.listdir("/proc/self/fd"))
-    except OSError:
-        return FILES_RESERVE
+    return open_descriptor_count() or FILES_RESERVE
 
 
 def has_memory(size: int) -> bool:
@@ -137,7 +135,7 @@ def has_memory(size: int) -> bool:
     ``MemoryError``.
     """
     try:
-        mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE).close()
+        map_privately(size)
     except (OSError, MemoryError):
         return False
     return True
@@ -179,16 +177,16 @@ def small_limits(stored_bytes: int = 0, *, probe_age_s_max: float = 0.0) -> Iter
         stored_bytes: The size of the node's log and state.
         probe_age_s_max: Reuse a memory probe that is younger than this.
     """
-    address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
+    address_space, _ = resource_limit("RLIMIT_AS")
     wanted = ADDRESS_SPACE_MIN + 2 * stored_bytes  # a received snapshot is mapped beside the current state
-    if address_space != resource.RLIM_INFINITY and address_space < wanted:
+    if address_space is not None and address_space < wanted:
         yield (
             f"its limit of address space ({address_space:,} bytes) is below the {wanted:,} that its memory-mapped "
             "stores need to grow; raise it (LimitAS, ulimit -v)"
         )
     yield from _memory_shortages(probe_age_s_max)
-    file_size, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
-    if file_size != resource.RLIM_INFINITY:
+    file_size, _ = resource_limit("RLIMIT_FSIZE")
+    if file_size is not None:
         yield (
             f"its files may not grow beyond {file_size:,} bytes, and the node exits if its log reaches that size; "
             "remove the limit (LimitFSIZE, ulimit -f), and set [log] bytes_max instead"

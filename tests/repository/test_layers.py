@@ -12,9 +12,9 @@ import pytest
 from .imports import ROOT, files, imported_modules, module_of
 
 LAYERS = (
-    ("errors", "paxos", "admin_http", "histogram", "ports", "command_start"),
+    ("errors", "paxos", "admin_http", "histogram", "command_start"),
     ("process", "state_machine"),
-    ("storage",),
+    ("storage", "ports"),
     ("apply",),
     ("wire",),
     ("net", "cli_kit", "service"),

@@ -169,6 +169,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
     yield from _about_names(config, unknown)
     yield from _about_variables()
     yield from _about_limits(config)
+    yield from _about_file_system(config)
     yield from _about_free_space(config)
 
 
@@ -408,6 +409,14 @@ def _about_limits(config: ReplicaConfig) -> Iterator[str]:
         stored_bytes = sum(path.stat().st_size for path in config.data_dir.glob("*/data.mdb"))
     for lack in insufficient_limits(config.transport.connections_max, len(config.members), stored_bytes):
         yield f"for a node started with this shell's limits: {lack}."
+
+
+def _about_file_system(config: ReplicaConfig) -> Iterator[str]:
+    """Warn if the data directory is on a file system that is not supported."""
+    from replog.storage.files.file_systems import file_system_warning
+
+    if warning := file_system_warning(config.data_dir):
+        yield f"{warning}."
 
 
 def _about_free_space(config: ReplicaConfig) -> Iterator[str]:

@@ -22,6 +22,7 @@ from cyclopts import Parameter, Token
 
 from replog.cli_kit.printing import STDOUT
 from replog.errors import ConfigError, Lacking, Refused, ReplogError
+from replog.process.operating_system import fsync
 
 STANDARD: Final = Path("-")
 _STDOUT_NAMES: Final = (STANDARD, Path("/dev/stdout"), Path("/dev/fd/1"))
@@ -92,7 +93,7 @@ def copy_to_stream(backup: Path, stream: BinaryIO, name: Path) -> None:
             shutil.copyfileobj(file, stream, _CHUNK_BYTES)
             stream.flush()
             if stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
-                os.fsync(stream.fileno())
+                fsync(stream.fileno(), name)
         except OSError as error:
             raise OSError(error.errno, error.strerror, STDOUT if is_stdout(name) else str(name)) from None
 

@@ -10,18 +10,20 @@ import os
 import signal
 import stat
 import sys
-import termios
-import tty
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
 
 import trio
+
+from replog.process.operating_system import can_read_keys, read_single_keys, save_terminal
 
 _RETRY_S = 0.5
 
 
 def can_be_steered() -> bool:
     """Return whether standard input can deliver key presses, that is, whether it is a terminal, a pipe or a socket."""
+    if not can_read_keys():
+        return False
     with suppress(OSError, ValueError):
         kind = os.fstat(sys.stdin.fileno()).st_mode
         return os.isatty(sys.stdin.fileno()) or stat.S_ISFIFO(kind) or stat.S_ISSOCK(kind)
@@ -59,21 +61,20 @@ def _single_keys(descriptor: int) -> Iterator[Callable[[], bool]]:
     if not os.isatty(descriptor):
         yield lambda: True
         return
-    before = termios.tcgetattr(descriptor)
+    restore = save_terminal(descriptor)
     on_background_read = signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # or a background read would stop the process
 
     def take() -> bool:
         if not _is_in_foreground(descriptor):
             return False
-        if termios.tcgetattr(descriptor)[3] & termios.ICANON:
-            tty.setcbreak(descriptor, termios.TCSANOW)
+        read_single_keys(descriptor)
         return True
 
     try:
         yield take
     finally:
         if _is_in_foreground(descriptor):
-            termios.tcsetattr(descriptor, termios.TCSANOW, before)
+            restore()
         signal.signal(signal.SIGTTIN, on_background_read)
 
 

@@ -6,7 +6,6 @@ modules maintain, so a scrape takes the same time for any number of sessions, ke
 
 from __future__ import annotations
 
-import resource
 import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, TypeVar
@@ -21,6 +20,7 @@ from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica, ReplicaStatistics
+from replog.process.operating_system import resident_bytes
 from replog.process.resources import losses
 from replog.storage.log.writer import WriterStatistics
 from replog.wire.profile import RELEASE
@@ -158,11 +158,8 @@ def _certificate_left_s(look: Look) -> dict[str, One]:
 
 
 def _resident_bytes(_look: Look) -> dict[str, One]:
-    try:
-        with open("/proc/self/statm", encoding="ascii") as file:
-            return {"": int(file.read().split()[1]) * resource.getpagesize()}
-    except OSError:  # a sandbox without /proc
-        return {}
+    size = resident_bytes()
+    return {} if size is None else {"": size}
 
 
 METRICS: Final = (

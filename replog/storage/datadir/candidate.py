@@ -7,7 +7,6 @@ therefore made no promises, and an interrupted formatting can be discarded.
 
 from __future__ import annotations
 
-import os
 import secrets
 import shutil
 from collections.abc import Iterable, Iterator
@@ -22,6 +21,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.labels import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.paxos.membership import Member, Membership
 from replog.storage.files.atomic import fsync_directory, write_durably
+from replog.storage.files.file_systems import entries_of
 from replog.storage.log.records import seal, unseal
 
 from .create import FOUNDING_VERSION
@@ -32,7 +32,7 @@ from .lock import LOCK_FILE, DirectoryLock
 
 CANDIDATE_FILE: Final = "candidate"
 _KEY: Final = CANDIDATE_FILE.encode()
-_HARMLESS: Final = frozenset({LOCK_FILE, "lost+found", f"{CANDIDATE_FILE}.partial"})
+_HARMLESS: Final = frozenset({LOCK_FILE, f"{CANDIDATE_FILE}.partial"})
 _FORMATTING_FILES: Final = (
     *(f"{name}{suffix}" for name in (PEERS_FILE, GENESIS_FILE, ORIGIN_FILE) for suffix in ("", ".partial")),
     f"{IDENTITY_FILE}.partial",
@@ -41,7 +41,7 @@ _FORMATTING_FILES: Final = (
 
 def is_blank(path: Path) -> bool:
     """Return whether no node has run from ``path``, and it holds nothing else. Raises ``OSError``."""
-    names = set(os.listdir(path)) - _HARMLESS if path.exists() else set()
+    names = set(entries_of(path)) - _HARMLESS if path.exists() else set()
     return not names or (CANDIDATE_FILE in names and names <= {CANDIDATE_FILE, LOG_FOLDER, *_FORMATTING_FILES})
 
 

@@ -16,6 +16,7 @@ from replog.errors import ConfigError, StorageError
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.storage.files.atomic import fsync_directory
+from replog.storage.files.file_systems import entries_of
 from replog.storage.log.read_only import open_pinned_log
 
 from . import layout
@@ -100,7 +101,7 @@ _FORMATTED_ENTRIES = {IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, GENESIS_FILE}
 
 def is_unused(path: Path) -> bool:
     """Return whether the directory ``path`` is fully or partly formatted but never used, so it is safe to clear."""
-    names = {entry.name for entry in path.iterdir()} if path.is_dir() else set()
+    names = set(entries_of(path)) if path.is_dir() else set()
     if LOG_FOLDER not in names or not names <= _FORMATTED_ENTRIES:
         return False  # a node that has run leaves a lock file and a state directory
     try:

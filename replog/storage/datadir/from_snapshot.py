@@ -16,7 +16,6 @@ The new id also keeps the nodes of the original cluster out.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import secrets
@@ -29,6 +28,7 @@ from typing import Final
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
+from replog.process.operating_system import lock_file
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.log.interface import Identity
 
@@ -107,10 +107,8 @@ def _locked(path: Path) -> Iterator[None]:
     """Lock the directory, so that two concurrent restores cannot mix their partial states."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refused(f"another process is restoring into {path}; wait for it, or use another directory.") from None
+        if not lock_file(descriptor, path):
+            raise Refused(f"another process is restoring into {path}; wait for it, or use another directory.")
         yield
     finally:
         os.close(descriptor)

@@ -21,12 +21,10 @@ that is empty, foreign, corrupt or in use is refused with a message that gives t
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import secrets
 import shlex
 import shutil
-import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -36,9 +34,11 @@ from replog.errors import Damaged, Refused, ReplogError, StorageError, StorageFu
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
+from replog.process.operating_system import inode_generation, require_supported
 from replog.process.resources import lacking
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.fail_stop import Failure
+from replog.storage.files.file_systems import entries_of
 from replog.storage.files.preallocation import NO_SPACE, exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.meta_pages import newest_transaction
@@ -69,7 +69,6 @@ ORIGIN_FILE: Final = "origin"
 REJOIN_FILE: Final = "rejoin"
 FOUNDING_FILE: Final = "founding"
 LOG_FOLDER: Final = "log"
-_GET_INODE_GENERATION: Final = 0x80087601  # FS_IOC_GETVERSION of <linux/fs.h>
 STATE_FOLDER: Final = "state"
 
 _WRONG_PLACE: Final = (
@@ -127,7 +126,8 @@ def make_empty_folder(path: Path, *, is_restoring: bool = False) -> None:
     """
     make_folder(path)
     _refuse_contents(path, is_restoring=is_restoring)
-    path.chmod(0o700)
+    with suppress(PermissionError):  # a mount point may belong to another user
+        path.chmod(0o700)
 
 
 def create_log_and_identity(
@@ -155,6 +155,7 @@ def create_log_and_identity(
 @contextmanager
 def formatting(path: Path) -> Iterator[None]:
     """Convert OS errors during the formatting of ``path`` into replog errors that name the directory."""
+    require_supported()
     try:
         yield
     except OSError as error:
@@ -305,7 +306,7 @@ def _refuse_contents(path: Path, *, is_restoring: bool) -> None:
             f"{path} is already formatted for {owner}; start it with `replog serve`. "
             "To replace that node, give the new node an empty directory."
         )
-    names = sorted(os.listdir(path))
+    names = entries_of(path)
     if FOUNDING_FILE in names:
         raise Refused(f"{path}: {_HALF_RESTORED}")
     if names and is_restoring:
@@ -358,11 +359,7 @@ def _inode(descriptor: int) -> bytes:
     A copy has another inode number or, if the original was deleted first, another generation. The generation is 0 on
     file systems that have none (tmpfs).
     """
-    try:
-        (generation,) = struct.unpack_from("=I", fcntl.ioctl(descriptor, _GET_INODE_GENERATION, bytes(8)))
-    except OSError:
-        generation = 0
-    return b"inode %d generation %d\n" % (os.fstat(descriptor).st_ino, generation)
+    return b"inode %d generation %d\n" % (os.fstat(descriptor).st_ino, inode_generation(descriptor))
 
 
 def _refuse_copy(path: Path) -> str:
@@ -433,9 +430,10 @@ def refuse_unformatted(path: Path, *, is_starting: bool = False) -> None:
         is_starting: The caller wants to start a node, so the message may suggest ``replog init``. That advice would be
             wrong for a command that reads existing data, such as ``replog verify``.
     """
+    require_supported()
     if not (path / IDENTITY_FILE).exists():
         refusal = Refused(_describe_unformatted(path, is_starting=is_starting))
-        raise refusal if path.exists() and (not path.is_dir() or os.listdir(path)) else refusal.passing()
+        raise refusal if path.exists() and (not path.is_dir() or entries_of(path)) else refusal.passing()
 
 
 def refuse_unstartable(path: Path) -> None:
@@ -457,7 +455,7 @@ def _refuse_unfinished(path: Path) -> None:
 def _describe_unformatted(path: Path, *, is_starting: bool) -> str:
     if path.exists() and not path.is_dir():
         return f"{path} is not a directory; specify the node's data directory."
-    if not path.exists() or not os.listdir(path):
+    if not path.exists() or not entries_of(path):
         if not is_starting:
             found = "is empty" if path.exists() else "does not exist"
             return f"{path} is not a data directory of replog (it {found}); check the path and the mount."

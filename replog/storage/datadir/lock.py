@@ -6,15 +6,14 @@ holder's process id. Read-only tools take the lock only for an instant, to test 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from replog.errors import Refused
 from replog.process.fork import close_descriptor, own
+from replog.process.operating_system import lacks_locks, lock_file, naming, require_supported
 
 LOCK_FILE: Final = "lock"
 
@@ -22,13 +21,26 @@ LOCK_FILE: Final = "lock"
 class DirectoryLock:
     """An exclusive lock on a directory, held by this process but not by its forked children.
 
-    Raises ``Refused`` if the directory is already locked.
+    Args:
+        is_required: Whether a file system without locks is an error. An archive on a network share does without.
+
+    Raises:
+        Refused: The directory is already locked.
+        OSError: The lock file cannot be created or locked.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, is_required: bool = True) -> None:
+        require_supported()
         lock_path = path / LOCK_FILE
         self._descriptor = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        if not _try_lock(self._descriptor):
+        try:
+            is_taken = _try_lock(self._descriptor, lock_path)
+        except OSError as error:
+            if is_required or not lacks_locks(error):
+                self.release()
+                raise
+            is_taken = True
+        if not is_taken:
             holder, taker = _holder(self._descriptor)
             self.release()
             if holder == str(os.getpid()):
@@ -42,7 +54,8 @@ class DirectoryLock:
                 "at a time. Stop that process, or use another directory."
             ).passing()
         try:  # write before truncating: on a full disk, another process could take the freed block
-            os.ftruncate(self._descriptor, os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0))
+            with naming("pwrite", lock_path):
+                os.ftruncate(self._descriptor, os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0))
         except OSError:
             self.release()
             raise
@@ -57,12 +70,11 @@ class DirectoryLock:
     """Close a forked child's descriptor. The lock belongs to the open file, so the parent keeps it."""
 
 
-def _try_lock(descriptor: int) -> bool:
+def _try_lock(descriptor: int, path: Path) -> bool:
     """Try to take the directory lock. Retry briefly, because a read-only tool may hold it for an instant to test it."""
     for pause_s in (0.0, 0.01, 0.05):
         time.sleep(pause_s)
-        with suppress(BlockingIOError):
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if lock_file(descriptor, path):
             return True
     return False
 
@@ -102,9 +114,6 @@ def holder_of(path: Path) -> str:
     except FileNotFoundError:
         return ""
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        return ""
-    except BlockingIOError:
-        return _holder(descriptor)[0]
+        return "" if lock_file(descriptor, path / LOCK_FILE, is_shared=True) else _holder(descriptor)[0]
     finally:
         os.close(descriptor)

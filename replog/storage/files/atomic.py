@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from replog.errors import Refused
+from replog.process.operating_system import UNSUPPORTED_ERRNOS, fsync, naming, require_supported
 
 
 def create_private_file(path: Path) -> int:
@@ -15,6 +16,7 @@ def create_private_file(path: Path) -> int:
     An existing file is unlinked rather than overwritten, because it could be open elsewhere, readable by others, or a
     symbolic link.
     """
+    require_supported()
     path.unlink(missing_ok=True)
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
@@ -28,7 +30,7 @@ def write_durably(path: Path, data: bytes | Callable[[int], bytes]) -> None:
     descriptor = create_private_file(partial)
     try:
         write_at(descriptor, partial, data if isinstance(data, bytes) else data(descriptor), 0)
-        os.fsync(descriptor)
+        fsync(descriptor, partial)
     finally:
         os.close(descriptor)
     partial.rename(path)
@@ -59,19 +61,23 @@ def replaceable(path: Path, beginning: bytes) -> Path:
 def write_at(descriptor: int, path: Path, data: bytes, position: int) -> None:
     """Write all of ``data`` at ``position``, continuing after short writes. An ``OSError`` names ``path``."""
     left = memoryview(data)
-    try:
+    with naming("pwrite", path):
         while left:
             written = os.pwrite(descriptor, left, position)
             position += written
             left = left[written:]
-    except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from None
 
 
 def fsync_directory(path: Path) -> None:
-    """Fsync the directory ``path``, which makes its entries durable. Raises ``OSError``."""
+    """Fsync the directory ``path``, which makes its entries durable. Raises ``OSError``.
+
+    Some network shares, such as SMB, cannot fsync a directory. Their server commits each rename by itself.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        fsync(descriptor, path)
+    except OSError as error:
+        if error.errno not in UNSUPPORTED_ERRNOS:
+            raise
     finally:
         os.close(descriptor)

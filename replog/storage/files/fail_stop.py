@@ -7,9 +7,16 @@ would therefore succeed without making the data durable (P1).
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 from replog.errors import Lacking, ReplogError, StorageError
+from replog.process.operating_system import free_disk_bytes
 from replog.process.resources import lacking
+
+from .file_systems import is_copy_on_write
+from .preallocation import DISK_FULL, is_disk_full_error
+
+_NEARLY_FULL_BYTES: Final = 2**20
 
 
 class Failure:
@@ -36,6 +43,10 @@ class Failure:
             raise error
         what = f"{path}: a write failed, and whether it is durable is unknown"
         lack = error if isinstance(error, Lacking) else lacking(what, error)
+        if lack is None and _is_out_of_space(path, error):
+            lack = Lacking(
+                f"{what}: {DISK_FULL} ({error}). Acknowledged data is intact: free some space, then start again."
+            )
         if lack is not None:
             self._text = self._text or str(lack)
             return lack
@@ -44,3 +55,16 @@ class Failure:
             "must exit. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         )
         return StorageError(self._text)
+
+
+def _is_out_of_space(path: Path, error: Exception) -> bool:
+    """Return whether a write failed for lack of space. A copy-on-write file system needs space even to overwrite.
+
+    LMDB reports a short write as an I/O error, so any failure on such a file system counts if it is nearly full.
+    """
+    if is_disk_full_error(error):
+        return True
+    try:
+        return is_copy_on_write(path) and free_disk_bytes(path) < _NEARLY_FULL_BYTES
+    except OSError:
+        return False

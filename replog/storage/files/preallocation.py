@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Lacking
+from replog.process.operating_system import allocate
 from replog.process.resources import lacking
 
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -46,7 +47,7 @@ def allocate_blocks(descriptor: int, offset: int, count: int, *, is_written: boo
         OSError: Any other disk error.
     """
     try:
-        os.posix_fallocate(descriptor, offset, count)
+        allocate(descriptor, offset, count)
         if is_written:
             write_zeros(descriptor, offset, count)
     except OSError as error:

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import mmap
 import os
 import tempfile
@@ -20,6 +19,7 @@ from typing import Any, Final, TypeVar
 import lmdb
 
 from replog.errors import AddressSpaceFull, Lacking, StorageError
+from replog.process.operating_system import allocate, fsync, lock_file, require_supported, unlock_file
 from replog.process.resources import exhaustion_errno, lacking
 
 from .meta_pages import UnfinishedCommit
@@ -53,7 +53,7 @@ def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
         descriptor = os.open(data_path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             os.pwrite(descriptor, commit.data, commit.offset)
-            os.fsync(descriptor)
+            fsync(descriptor, data_path)
         finally:
             os.close(descriptor)
     except OSError as error:
@@ -106,7 +106,7 @@ def make_environment(path: Path, map_bytes: int) -> lmdb.Environment:
     disk as an I/O error.
     """
     with tempfile.TemporaryFile(dir=path) as file:
-        os.posix_fallocate(file.fileno(), 0, _BEGINNING_BYTES)
+        allocate(file.fileno(), 0, _BEGINNING_BYTES)
     return open_environment(path, map_bytes)
 
 
@@ -123,41 +123,37 @@ def replace_data_file(new_path: Path, data_path: Path) -> None:
     Raises ``OSError``.
     """
     readers = data_path.with_name(READERS_FILE)
-    with locked_directory(data_path.parent, fcntl.LOCK_EX):
+    with locked_directory(data_path.parent, is_shared=False):
         readers.unlink(missing_ok=True)
         os.replace(new_path, data_path)
         readers.unlink(missing_ok=True)
 
 
 @contextmanager
-def locked_directory(path: Path, kind: int) -> Iterator[None]:
+def locked_directory(path: Path, *, is_shared: bool) -> Iterator[None]:
     """Lock an LMDB directory with flock: shared while a reader opens it, exclusive while its file is replaced.
 
     The lock is on the directory because a file in it may be replaced, and because closing one of LMDB's files would
     release LMDB's own locks on that file. Raises ``OSError``.
     """
+    require_supported()
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with suppress(OSError):  # some file systems, such as NFS, cannot lock directories
-            _lock(descriptor, kind)
+            _lock(descriptor, path, is_shared=is_shared)
         yield
     finally:
-        with suppress(OSError):
-            fcntl.flock(descriptor, fcntl.LOCK_UN)  # unlock explicitly: a forked child may share the descriptor
+        unlock_file(descriptor)  # unlock explicitly: a forked child may share the descriptor
         os.close(descriptor)
 
 
-def _lock(descriptor: int, kind: int) -> None:
+def _lock(descriptor: int, path: Path, *, is_shared: bool) -> None:
     """Take the flock on an LMDB directory, waiting indefinitely for a shared lock but not for an exclusive one.
 
     The exclusive attempt gives up, because a suspended reader process must not block a node.
     """
-    if kind == fcntl.LOCK_SH:
-        fcntl.flock(descriptor, kind)
-        return
     for _try in range(_LOCK_TRIES):
-        with suppress(BlockingIOError):
-            fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+        if lock_file(descriptor, path, is_shared=is_shared, may_wait=is_shared):
             return
         time.sleep(_LOCK_PAUSE_S)
 
@@ -166,7 +162,7 @@ def _allocate_readers(path: Path) -> None:
     """Preallocate LMDB's reader table. A write to an unallocated mapped page on a full disk would cause SIGBUS."""
     descriptor = os.open(path / READERS_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        os.posix_fallocate(descriptor, 0, _READER_BYTES * (READERS_MAX + 2))
+        allocate(descriptor, 0, _READER_BYTES * (READERS_MAX + 2))
     finally:
         os.close(descriptor)
 

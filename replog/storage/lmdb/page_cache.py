@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged, StorageError
+from replog.process.operating_system import evict_from_cache, fsync
 from replog.process.resources import lacking
 from replog.storage.files.atomic import fsync_directory
 
@@ -40,10 +41,10 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
         lack = lacking(f"{path} can't be read", error)
         raise lack or StorageError(f"{path} can't be read: {error}; check its owner and the disk.") from error
     try:
-        os.fsync(descriptor)
-        os.posix_fadvise(descriptor, 0, FOLIO_BYTES_MAX, os.POSIX_FADV_DONTNEED)
+        fsync(descriptor, path)
+        evict_from_cache(descriptor, 0, FOLIO_BYTES_MAX)
         kept_bytes = max(0, _used_bytes(descriptor) - FOLIO_BYTES_MAX) if is_lmdb else 0
-        os.posix_fadvise(descriptor, kept_bytes, 0, os.POSIX_FADV_DONTNEED)  # length 0 means to the end of the file
+        evict_from_cache(descriptor, kept_bytes, 0)  # length 0 means to the end of the file
         fsync_directory(path.parent)
     except OSError as error:
         raise lacking(f"{path} can't be made durable", error) or StorageError(

@@ -10,7 +10,6 @@ The owner's file grows by everything that it writes while the pages are pinned, 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -135,7 +134,7 @@ def _pin(
 ) -> tuple[lmdb.Transaction[Any], lmdb.Environment, Read, int]:
     """Begin a read transaction, and return it with a function that reads the file as that transaction sees it."""
     for _try in range(_TRIES):
-        with locked_directory(path, fcntl.LOCK_SH), contextlib.ExitStack() as attempt:
+        with locked_directory(path, is_shared=True), contextlib.ExitStack() as attempt:
             descriptor = os.open(path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)
             attempt.callback(os.close, descriptor)
             _check_roots(descriptor)

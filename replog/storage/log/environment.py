@@ -16,6 +16,7 @@ import msgspec
 
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
+from replog.process.operating_system import expect_sequential_reads
 from replog.process.resources import lacking
 from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
@@ -195,7 +196,7 @@ def check_file(data_path: Path) -> PageReport:
         raise lack or StorageError(f"{data_path} can't be read: {error}; {UNUSABLE_LOG_ADVICE}") from error
     try:
         size = os.fstat(descriptor).st_size
-        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)  # the disk reads ahead while pages are checked
+        expect_sequential_reads(descriptor)  # the disk reads ahead while pages are checked
         return check_pages(lambda offset, length: os.pread(descriptor, length, offset), size, LOG_LAYOUT)
     except OSError as error:
         lack = lacking(f"{data_path} can't be read", error)

@@ -376,6 +376,7 @@ class LmdbLogStore:
                 try:
                     with self._env.begin(write=True) as transaction:
                         result = change.apply(transaction, self._slots)
+                    self._space.finish_commit()
                     break
                 except lmdb.MapFullError:
                     self._space.grow_map_again()

@@ -22,6 +22,7 @@ from attrs.validators import ge, instance_of, optional
 
 from replog.errors import AddressSpaceFull, StorageError, StorageFull
 from replog.paxos.option_validation import with_type_checks
+from replog.process.operating_system import fsync, has_volatile_drive_cache
 from replog.storage.files.preallocation import DISK_FULL, allocate_blocks, can_allocate
 from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, whole_pages
 
@@ -184,6 +185,11 @@ class LogSpace:
             return self.used_and_free_bytes()[1]
         except (lmdb.Error, StorageError):
             return 0
+
+    def finish_commit(self) -> None:
+        """Make an LMDB commit durable on macOS, where its last write may be in a cache. Raises ``OSError``."""
+        if has_volatile_drive_cache():
+            fsync(self._descriptor, self._data_path)
 
     def close(self) -> None:
         """Close the descriptor of the log file."""

@@ -6,7 +6,6 @@ A backup is written under a temporary name, so an incomplete one never replaces 
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import stat
@@ -19,6 +18,7 @@ import msgspec
 
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
+from replog.process.operating_system import fsync, lacks_locks, lock_file, naming, require_supported
 from replog.storage.files.atomic import fsync_directory, write_at
 from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, read_page
 
@@ -104,7 +104,8 @@ class BackupWriter:
 
     def begin(self) -> None:
         """Discard everything written so far, and restart the stream."""
-        os.ftruncate(self._descriptor, 0)
+        with naming("ftruncate", self._partial):
+            os.ftruncate(self._descriptor, 0)
         self.stream_bytes = 0
         self._sum = hashlib.sha256()
 
@@ -121,12 +122,16 @@ class BackupWriter:
 
     def records(self) -> dict[bytes, bytes]:
         """Return the metadata records (such as client sessions) from the snapshot stream written to this backup."""
-        return dict(_records(lambda position, size: os.pread(self._descriptor, size, PAGE_BYTES + position)))
+        with naming("pread", self._partial):
+            return dict(_records(lambda position, size: os.pread(self._descriptor, size, PAGE_BYTES + position)))
 
     def finish(self, facts: BackupFacts, path: Path) -> None:
         """Write the header, fsync the file, and durably rename it to ``path``."""
         write_at(self._descriptor, self._partial, encode_page(_KIND, _VERSION, facts), 0)
-        os.fsync(self._descriptor)
+        fsync(self._descriptor, self._partial)
+        if not os.path.samestat(os.fstat(self._descriptor), self._partial.stat()):
+            self._is_finished = True  # the file is not this writer's to delete
+            raise Refused(f"another process started a backup to {self._partial} meanwhile; use another path.")
         self._partial.rename(path)
         self._is_finished = True
         fsync_directory(path.parent)
@@ -143,22 +148,35 @@ def _create_locked(partial: Path) -> int:
 
     Raises ``BlockingIOError`` or ``FileExistsError`` if another process is writing to the same path.
     """
+    require_supported()
     with suppress(FileNotFoundError):
         left = os.open(partial, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            fcntl.flock(left, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock(left, partial)
             partial.unlink()
         finally:
             os.close(left)
     descriptor = os.open(partial, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        _lock(descriptor, partial)
         if not partial.exists() or not os.path.samestat(os.fstat(descriptor), partial.stat()):
             raise FileExistsError(partial)  # another process removed it as a leftover before it was locked
     except BaseException:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def _lock(descriptor: int, partial: Path) -> None:
+    """Lock the temporary file, or raise ``BlockingIOError``. On a network share without locks, go on unlocked."""
+    try:
+        is_locked = lock_file(descriptor, partial)
+    except OSError as error:
+        if lacks_locks(error):
+            return
+        raise
+    if not is_locked:
+        raise BlockingIOError(partial)
 
 
 def _records(read: Callable[[int, int], bytes]) -> Iterator[Row]:
@@ -190,6 +208,7 @@ class BackupFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        require_supported()
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # or opening a pipe would block
         try:
             if stat.S_ISFIFO(os.fstat(self._descriptor).st_mode):

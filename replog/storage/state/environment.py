@@ -342,6 +342,7 @@ class StateEnvironment(StateFile):
                 try:
                     with self._env.begin(write=True) as transaction:
                         work(transaction)
+                    self._space.finish_commit()
                     return
                 except lmdb.MapFullError:
                     self._space.grow_map_again(is_map_held=bool(self._snapshots))

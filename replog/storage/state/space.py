@@ -18,6 +18,7 @@ from typing import Any, Final
 import lmdb
 
 from replog.errors import AddressSpaceFull, StorageFull
+from replog.process.operating_system import fsync, has_volatile_drive_cache
 from replog.storage.files.preallocation import DISK_FULL, allocate_blocks
 from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers
 
@@ -115,6 +116,11 @@ class StateSpace:
     def free_bytes(self) -> int:
         """Return the bytes in reusable pages."""
         return self._used_bytes() - self._live_bytes()
+
+    def finish_commit(self) -> None:
+        """Make an LMDB commit durable on macOS, where its last write may be in a cache. Raises ``OSError``."""
+        if has_volatile_drive_cache():
+            fsync(self._descriptor, self._data_path)
 
     def close(self) -> None:
         """Close the descriptor of the state file."""

@@ -24,6 +24,7 @@ import anyio
 import anyio.to_thread
 import attrs
 
+from replog.cli_kit import fsync_file
 from replog.errors import ClusterReplaced, ConfigError, ReplogError
 from shop_sm.answers import EventAnswer, EventsPage
 from shop_sm.commands import OpenFeed
@@ -202,8 +203,7 @@ class WebhookSender:
     async def _write_dead_letter(self, problem: str, event: object) -> None:
         async with open_lines(self.dead_letters) as file:
             append_line(file, {"problem": problem, "event": event})
-            file.flush()
-            os.fsync(file.fileno())  # must be durable before the position moves past this event
+            fsync_file(file)  # must be durable before the position moves past this event
 
     def _save_position(self, number: int, fingerprint: str = "") -> None:
         self._write(f"{number} {fingerprint}".strip())
@@ -213,6 +213,5 @@ class WebhookSender:
         new = self.state.with_name(f"{self.state.name}.new")
         with new.open("w", encoding="utf-8") as file:
             file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
+            fsync_file(file)
         os.replace(new, self.state)

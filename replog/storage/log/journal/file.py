@@ -2,7 +2,7 @@
 
 ``Journal.append`` writes a record with one ``pwrite`` of whole blocks. The descriptor is opened with ``O_DSYNC``, so
 the call returns only when the data is on disk, as if followed by fdatasync. The file is zero-filled at creation, so the
-write changes no file system metadata and costs one disk flush.
+write changes no file system metadata and costs one disk flush. On macOS, ``F_FULLFSYNC`` follows each write.
 
 Only one write is in flight at a time, and a failed or short write is fatal (J5). A record is never overwritten before
 it is checkpointed into LMDB, and a sequence number is never reused.
@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged, StorageError
+from replog.process.operating_system import fsync, has_volatile_drive_cache
 from replog.process.resources import lacking
 from replog.storage.files.atomic import create_private_file, fsync_directory
 from replog.storage.files.preallocation import NO_SPACE, write_zeros
@@ -55,7 +56,7 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
         try:
             write_zeros(descriptor, 0, ring.blocks * BLOCK_BYTES)
             _write_whole(descriptor, encode_header(ring, owner), 0)
-            os.fsync(descriptor)
+            fsync(descriptor, partial)
         finally:
             os.close(descriptor)
         partial.rename(path)
@@ -119,6 +120,7 @@ class DiskJournalFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._descriptor = -1
+        self._needs_fsync = has_volatile_drive_cache()
 
     def settle(self) -> None:
         """Fsync the journal file and evict it from the page cache."""
@@ -139,6 +141,8 @@ class DiskJournalFile:
     def write(self, data: bytes, offset: int) -> None:
         """Write ``data`` durably with one ``pwrite``. A short write raises ``OSError``."""
         _write_whole(self._descriptor, data, offset)
+        if self._needs_fsync:
+            fsync(self._descriptor, self.path)
 
     def close(self) -> None:
         """Close the journal file."""

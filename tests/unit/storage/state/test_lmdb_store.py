@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -788,7 +787,7 @@ def test_who_was_stopped_as_he_began_to_look_keeps_no_node_waiting(path: Path, t
     """It goes on after half a second."""
     store, sender = open_store(path), open_store(tmp_path / "sender")
     fill(sender, 10, 5)
-    with locked_directory(path, fcntl.LOCK_SH):
+    with locked_directory(path, is_shared=True):
         transfer(sender.open_snapshot(), store)
         store.finish_install(Slot(5))
     assert contents(store) == contents(sender)

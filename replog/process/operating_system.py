@@ -1,0 +1,321 @@
+"""The system calls that differ between Linux, macOS and Windows. No other module imports a POSIX-only module.
+
+Nodes run on Linux and macOS, and ``require_supported`` refuses every other system. The client needs nothing from here
+that Windows lacks. Each function tests for the call that it uses rather than for the system's name, so a test on Linux
+reaches the other paths by removing that call.
+
+An ``OSError`` from a call on a descriptor carries the name of the call and the path of the file (see ``naming``).
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import signal
+import socket
+import struct
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from replog.errors import Refused
+
+
+def _optional(name: str) -> Any:
+    try:
+        return import_module(name)
+    except ImportError:
+        return None
+
+
+_fcntl: Final = _optional("fcntl")
+_resource: Final = _optional("resource")
+_termios: Final = _optional("termios")
+
+SIGHUP: Final[signal.Signals] = getattr(signal, "SIGHUP", getattr(signal, "SIGBREAK", signal.SIGTERM))
+SIGKILL: Final[signal.Signals] = getattr(signal, "SIGKILL", signal.SIGTERM)
+"""These signals, or the nearest ones that Windows has."""
+
+UNSUPPORTED_ERRNOS: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
+"""The error numbers by which a file system says that it does not implement a call."""
+
+_FALLOCATE_PUNCH_HOLE: Final = 0x03  # FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE of <linux/falloc.h>
+_GET_INODE_GENERATION: Final = 0x80087601  # FS_IOC_GETVERSION of <linux/fs.h>
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def require_supported() -> None:
+    """Raise ``Refused`` unless this operating system can hold a data directory, a backup or an archive."""
+    if sys.platform not in ("linux", "darwin") or _fcntl is None or not hasattr(os, "pwrite"):
+        raise Refused(
+            f"replog keeps data only on Linux and macOS, and this system ({sys.platform}) is neither or lacks their "
+            "file calls. Run nodes and backups on Linux, for example in WSL 2 or a container. Clients work here."
+        )
+
+
+def is_linux() -> bool:
+    """Return whether this process runs on Linux."""
+    return sys.platform == "linux"
+
+
+@contextmanager
+def naming(call: str, path: Path | None) -> Iterator[None]:
+    """Add the name of the system call and the path to an ``OSError`` from the block. A descriptor has no path."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno is None or error.filename is not None or path is None:
+            raise
+        raise OSError(error.errno, f"{error.strerror} (in {call})", str(path)) from None
+
+
+def _libc_function(name: str) -> Any:
+    """Return a function of the C library of Linux, or None."""
+    if not is_linux():
+        return None
+    import ctypes
+
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None)
+
+
+# --- durability ---
+
+
+def fsync(descriptor: int, path: Path) -> None:
+    """Make a file durable against a power failure. Raises ``OSError``.
+
+    On macOS, ``fsync`` leaves the data in the drive's cache, so this uses ``F_FULLFSYNC``.
+    """
+    if has_volatile_drive_cache():
+        try:
+            with naming("F_FULLFSYNC", path):
+                _fcntl.fcntl(descriptor, _fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in UNSUPPORTED_ERRNOS:  # network shares have only fsync
+                raise
+    with naming("fsync", path):
+        os.fsync(descriptor)
+
+
+def has_volatile_drive_cache() -> bool:
+    """Return whether a write with ``O_DSYNC`` may stay in the drive's cache until ``fsync`` here, as on macOS.
+
+    That affects the journal and the meta page of an LMDB commit. LMDB itself flushes the data pages before it.
+    """
+    return hasattr(_fcntl, "F_FULLFSYNC")
+
+
+def evict_from_cache(descriptor: int, offset: int, length: int) -> None:
+    """Drop a range of a file from the page cache, if the system can. Length 0 means to the end of the file."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
+
+
+def expect_sequential_reads(descriptor: int) -> None:
+    """Ask the system to read ahead in a file, if it takes such advice."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)
+
+
+# --- disk blocks ---
+
+
+def allocate(descriptor: int, offset: int, count: int) -> None:
+    """Give a range of a file disk blocks, and extend the file if it is shorter. Existing data is kept.
+
+    Without ``posix_fallocate`` (macOS, ZFS, some network file systems) nothing can be reserved. The file is then
+    extended if the disk has that much free space now. Raises ``OSError``.
+    """
+    if hasattr(os, "posix_fallocate"):
+        try:
+            os.posix_fallocate(descriptor, offset, count)
+            return
+        except OSError as error:
+            if error.errno not in UNSUPPORTED_ERRNOS:
+                raise
+    missing_bytes = offset + count - os.fstat(descriptor).st_size
+    if missing_bytes > 0:
+        if min(missing_bytes, count) > free_disk_bytes(descriptor):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        os.ftruncate(descriptor, offset + count)
+
+
+def free_disk_bytes(file: Path | int) -> int:
+    """Return the space that this user can still take on the file system of a path or descriptor."""
+    disk = os.statvfs(file)
+    return disk.f_bavail * disk.f_frsize
+
+
+def hole_puncher() -> Callable[[int, int, int], bool] | None:
+    """Return a function that frees the disk blocks of a range of a file, or None if the system has no such call.
+
+    The function takes a descriptor, an offset and a length, and returns whether it succeeded.
+    """
+    fallocate = _libc_function("fallocate")
+    if fallocate is None:
+        return None
+    from ctypes import c_int, c_int64
+
+    fallocate.argtypes = (c_int, c_int, c_int64, c_int64)
+    return lambda descriptor, offset, length: bool(fallocate(descriptor, _FALLOCATE_PUNCH_HOLE, offset, length) == 0)
+
+
+def inode_generation(descriptor: int) -> int:
+    """Return the number that tells a file from earlier files with its inode number, or 0 if there is none."""
+    try:
+        return int(struct.unpack_from("=I", _fcntl.ioctl(descriptor, _GET_INODE_GENERATION, bytes(8)))[0])
+    except OSError:  # tmpfs and macOS
+        return 0
+
+
+# --- locks ---
+
+
+def lock_file(descriptor: int, path: Path, *, is_shared: bool = False, may_wait: bool = False) -> bool:
+    """Lock an open file with ``flock``, and return False if another process holds the lock.
+
+    Raises:
+        OSError: The file system has no locks (see ``lacks_locks``), or it failed.
+        Refused: The operating system is not supported.
+    """
+    require_supported()
+    kind = (_fcntl.LOCK_SH if is_shared else _fcntl.LOCK_EX) | (0 if may_wait else _fcntl.LOCK_NB)
+    try:
+        with naming("flock", path):
+            _fcntl.flock(descriptor, kind)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def unlock_file(descriptor: int) -> None:
+    """Release a lock of ``lock_file``, also for forked children that share the descriptor. Ignores errors."""
+    with suppress(OSError):
+        _fcntl.flock(descriptor, _fcntl.LOCK_UN)
+
+
+def lacks_locks(error: OSError) -> bool:
+    """Return whether an error of ``lock_file`` means that the file system has no locks, as on some network shares."""
+    return error.errno == errno.ENOLCK or error.errno in UNSUPPORTED_ERRNOS
+
+
+def lock_name(name: str) -> ExitStack:
+    """Take a lock that all processes of this host know by ``name``, until the result is closed.
+
+    Linux has abstract sockets for this. Elsewhere it is a file in the temporary directory. Raises ``OSError``.
+    """
+    with ExitStack() as stack:
+        if is_linux():
+            stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
+        else:
+            from tempfile import gettempdir
+
+            require_supported()
+            path = Path(gettempdir(), f".{name.replace(' ', '-')}.lock")
+            descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
+            stack.callback(os.close, descriptor)
+            if not lock_file(descriptor, path):
+                raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+        return stack.pop_all()
+
+
+# --- processes ---
+
+
+def register_at_fork(**handlers: Callable[[], object]) -> None:
+    """Call ``os.register_at_fork`` on a system that can fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(**handlers)
+
+
+def parent_death_hook() -> Callable[[], object] | None:
+    """Return a ``preexec_fn`` that makes the kernel kill a child when its parent exits. Only Linux can."""
+    prctl = _libc_function("prctl")
+    return None if prctl is None else lambda: prctl(_PR_SET_PDEATHSIG, SIGKILL)
+
+
+def resource_limit(name: str) -> tuple[int | None, int | None]:
+    """Return the soft and the hard value of a limit such as ``RLIMIT_NOFILE``. None means unlimited."""
+    if _resource is None:
+        return None, None
+    soft, hard = (
+        None if one == _resource.RLIM_INFINITY else one for one in _resource.getrlimit(getattr(_resource, name))
+    )
+    return soft, hard
+
+
+def set_soft_limit(name: str, soft: int) -> bool:
+    """Set the soft value of a limit such as ``RLIMIT_NOFILE``. Return False if the system refuses."""
+    if _resource is None:
+        return False
+    kind = getattr(_resource, name)
+    try:
+        _resource.setrlimit(kind, (soft, _resource.getrlimit(kind)[1]))
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def map_privately(size: int) -> None:
+    """Create and remove a private anonymous mapping of ``size`` bytes. Raises ``OSError`` if the kernel refuses."""
+    flags = {"flags": mmap.MAP_PRIVATE} if hasattr(mmap, "MAP_PRIVATE") else {}
+    mmap.mmap(-1, size, **flags).close()
+
+
+def open_descriptor_count() -> int | None:
+    """Return the number of descriptors that this process has open, or None if it is unknown."""
+    try:
+        return len(os.listdir("/proc/self/fd" if is_linux() else "/dev/fd"))
+    except OSError:
+        return None
+
+
+def resident_bytes() -> int | None:
+    """Return the resident memory of this process, or None on a system without ``/proc``."""
+    try:
+        with open("/proc/self/statm", encoding="ascii") as file:
+            return int(file.read().split()[1]) * mmap.PAGESIZE
+    except OSError:
+        return None
+
+
+# --- sockets and terminals ---
+
+
+def set_user_timeout(sock: socket.socket, seconds: float) -> None:
+    """Make a TCP connection fail when data stays unacknowledged for ``seconds``. Only Linux has this option."""
+    option = getattr(socket, "TCP_USER_TIMEOUT", None)
+    if option is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+        with suppress(OSError):  # closed meanwhile
+            sock.setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
+
+
+def unacknowledged_bytes(sock: socket.socket) -> int:
+    """Return the number of sent bytes that the remote host has not acknowledged, or 0 if the OS cannot report it."""
+    count = bytearray(4)
+    if _fcntl is not None and hasattr(_termios, "TIOCOUTQ"):
+        with suppress(OSError):
+            _fcntl.ioctl(sock, _termios.TIOCOUTQ, count)
+    return int.from_bytes(count, sys.byteorder)
+
+
+def can_read_keys() -> bool:
+    """Return whether the system has ``termios``, which the other terminal functions need."""
+    return _termios is not None
+
+
+def save_terminal(descriptor: int) -> Callable[[], None]:
+    """Return a function that restores a terminal's current settings."""
+    settings = _termios.tcgetattr(descriptor)
+    return lambda: _termios.tcsetattr(descriptor, _termios.TCSANOW, settings)
+
+
+def read_single_keys(descriptor: int) -> None:
+    """Make a terminal deliver each key at once (cbreak mode), unless it already does."""
+    if _termios.tcgetattr(descriptor)[3] & _termios.ICANON:
+        import_module("tty").setcbreak(descriptor, _termios.TCSANOW)

@@ -1,0 +1,1 @@
+"""Tests that imitate other operating systems on Linux."""

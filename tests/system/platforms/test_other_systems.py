@@ -1,0 +1,85 @@
+"""Nodes without the calls that macOS lacks, and clients without those that Windows lacks. No real such system runs."""
+
+from __future__ import annotations
+
+import ast
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+import replog
+from replog.local_cluster import local_cluster
+
+pytestmark = pytest.mark.processes
+
+IMITATION = Path(__file__).parent / "imitation"
+ROOT = Path(replog.__file__).parent.parent
+MACHINE = "examples.counter:Counter"
+CLIENT = """
+import sys, replog, replog.blocking, replog.ports
+class Machine(replog.StateMachine): ...
+with replog.blocking.connect([sys.argv[1]]) as client:
+    print(client.submit(b"5", timeout=120).reply, client.query(b"", timeout=120))
+"""
+
+
+def variables(system: str) -> dict[str, str]:
+    return {"IMITATED_SYSTEM": system, "PYTHONPATH": os.pathsep.join((str(IMITATION), str(ROOT)))}
+
+
+def python(system: str, *arguments: object) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, *map(str, arguments)]
+    return subprocess.run(command, env=os.environ | variables(system), capture_output=True, text=True, timeout=280)
+
+
+def test_only_one_module_uses_platform_specific_calls() -> None:
+    modules = {"fcntl", "termios", "tty", "resource", "ctypes", "pwd", "grp"}
+    calls = {"fsync", "fdatasync", "posix_fallocate", "posix_fadvise", "register_at_fork"}
+    users = {
+        path.name
+        for path in (ROOT / "replog").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if (isinstance(node, ast.Import) and modules & {alias.name for alias in node.names})
+        or (isinstance(node, ast.ImportFrom) and node.module in modules)
+        or (isinstance(node, ast.Attribute) and node.attr in calls and ast.unparse(node.value) == "os")
+    }
+    assert users == {"operating_system.py"}
+
+
+async def test_a_macos_node_serves_a_windows_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    trace = tmp_path / "syncs"
+    for name, value in (variables("macos") | {"SYNC_TRACE": str(trace)}).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.syspath_prepend(IMITATION)  # nodes get this process's import path
+    async with local_cluster(replicas=1, state_machine=MACHINE, data_dir=tmp_path / "cluster") as cluster:
+        done = await trio.to_thread.run_sync(python, "windows", "-c", CLIENT, cluster.endpoints[0])
+        assert (done.stdout, done.stderr) == ("b'5' b'5'\n", "")
+        command = ("-m", "replog", "submit", "2", "--timeout", 120, "--endpoints", cluster.endpoints[0])
+        done = await trio.to_thread.run_sync(python, "windows", *command)
+        assert (done.returncode, done.stdout.split()[-1:]) == (0, ["7"]), done.stderr
+        assert await cluster.stop("n1") == 0
+    calls = {line.replace(f"{tmp_path}/cluster/n1/", "") for line in trace.read_text().splitlines()}
+    assert {"full log/journal", "full log/data.mdb", "full state/data.mdb", "full origin.partial", "full log"} <= calls
+    assert not [call for call in calls if call.startswith("plain")]
+
+
+@pytest.mark.parametrize(
+    ("system", "words"),
+    [("windows", "init DIR --node n1 --member n1=127.0.0.1:1"), ("windows", "dev"), ("freebsd14", "verify DIR")],
+)
+def test_an_unsupported_system_gets_one_clear_error(system: str, words: str, tmp_path: Path) -> None:
+    done = python(system, "-m", "replog", *words.replace("DIR", str(tmp_path / "n1")).split())
+    assert done.returncode == 4, done.stderr
+    assert "only on Linux and macOS" in " ".join(done.stderr.split())
+    assert "Traceback" not in done.stderr
+    assert not (tmp_path / "n1").exists()
+
+
+@pytest.mark.long
+def test_the_demo_runs_on_macos() -> None:
+    done = python("macos", "-m", "shop_sm", "demo")
+    assert done.returncode == 0, done.stderr

@@ -37,7 +37,8 @@ NEXT_STEPS = {
     "StorageFull": "free disk space on the nodes that `replog status` reports as full; writes then resume.",
     "OutcomeUnknown": "check whether the command was applied; a retry may apply it twice unless it has its own id.",
     "SessionExpired": "check whether the command was applied before retrying; a new session cannot detect a duplicate.",
-    "MemberRemoved": "no action is needed; delete the node's data directory, or add it again with `replog rejoin`.",
+    "MemberRemoved": "if the removal was a mistake, keep the data directory and run `replog rejoin DIR --address "
+    "HOST:PORT`. Otherwise the cluster no longer needs the directory.",
     "StateDiverged": "keep the data directory unchanged for diagnosis, and check the state machine for nondeterminism.",
 }
 """Default advice by error class name, printed after ``next:`` when the error has no notes of its own."""

@@ -309,7 +309,7 @@ async def _exchanged(
     if not address:
         raise Refused(
             f"cannot rejoin {node_name(becoming.was)} as {name}: the cluster has no address for the old node; give "
-            f"the address of {name}."
+            f"the address of {name} (replog rejoin --address HOST:PORT)."
         )
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(

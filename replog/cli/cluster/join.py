@@ -18,6 +18,7 @@ from replog.cli.support.catch_up_wait import ASK_S, CATCH_UP_S, Deadline, ask_me
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.cli_kit.runner import cause_of
+from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, ReplogError, Unavailable
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.wire.addresses import check_member_address
@@ -28,8 +29,10 @@ if TYPE_CHECKING:
     from replog.wire.status import NodeStatus
 
 RESUME_HINT = "run the same command again to resume."
+_DIAGNOSIS_S = 1.0
 
 
+@cleaning_up_on_termination()
 def join(
     directory: Path,
     /,
@@ -72,6 +75,7 @@ def join(
         _print(joined, directory, is_json=json)
 
 
+@cleaning_up_on_termination()
 def rejoin(
     directory: Path,
     /,
@@ -93,7 +97,8 @@ def rejoin(
 
     Args:
         directory: The node's data directory.
-        address: The address at which peers and clients will reach the node, if it has changed.
+        address: The address at which peers and clients will reach the node. Needed if it has changed, or if the node
+            was removed.
         learner: Add the node as a non-voting learner and do not wait.
         witness: Rejoin as a witness (log only, no state). Needed for a witness that was removed; a node that is still a
             member keeps its role.
@@ -103,7 +108,7 @@ def rejoin(
     if address:
         _check_address(address)
     wanted = _JoinRequest(directory, address, endpoints, timeout, is_witness=witness)
-    with _resumable(), _needing_a_quorum():
+    with _resumable():
         joined = trio.run(_rejoin, wanted, learner)
     with done():
         _print(joined, directory, is_json=json)
@@ -127,20 +132,19 @@ def _resumable() -> Iterator[None]:
         raise
 
 
-@contextmanager
-def _needing_a_quorum() -> Iterator[None]:
-    """Add disaster recovery advice to any ``Unavailable`` error raised in the ``with`` block.
+async def _advice_without_leader(endpoints: tuple[str, ...]) -> str:
+    """Find out why no leader answers, and return what to do. Mention disaster recovery only for a lost quorum."""
+    from replog.client.admin.status_poll import look
 
-    The cluster may be unavailable because a majority of its nodes lost their data, which joining a node cannot repair.
-    """
-    try:
-        yield
-    except Unavailable as error:
-        error.add_note(
-            "rejoin needs a quorum of the other nodes; start them. If their disks are also lost or rolled back, see "
-            "`replog recover survey`."
-        )
-        raise
+    report = (await look(endpoints, timeout_s=_DIAGNOSIS_S)).report
+    if report.is_unreachable:
+        return "rejoin needs a quorum of the other nodes; start them, and name them in --endpoints or REPLOG_ENDPOINTS."
+    if report.verdict != "no_quorum":
+        return f"the cluster may be working ({report.summary}); run `replog status`, then this command again."
+    return (
+        "rejoin needs a quorum of the other nodes; start them. Disaster recovery can lose acknowledged commands, so "
+        "use it only if their disks are also lost or rolled back: see `replog recover survey`."
+    )
 
 
 @contextmanager
@@ -231,7 +235,11 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
 
     deadline = Deadline.in_seconds(wanted.timeout_s)
     async with connect(wanted.endpoints, name="replog rejoin") as client:
-        members = await ask_members(client, deadline)
+        try:
+            members = await ask_members(client, deadline)
+        except Unavailable as error:
+            error.add_note(await _advice_without_leader(wanted.endpoints))
+            raise
         observation = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
         status = await client.status(timeout=deadline.left_s)
         joined = _intact_member(wanted.directory, members, status, observation.statuses.values())

@@ -8,6 +8,7 @@ a terminal, SIGHUP reloads the TLS certificates.
 from __future__ import annotations
 
 import sys
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -48,7 +49,8 @@ def serve(
 ) -> None:
     """Run one replica. SIGTERM, Ctrl-C or closing the terminal shuts it down gracefully.
 
-    Without a terminal, SIGHUP reloads the TLS certificates and never stops the node.
+    Without a terminal, SIGHUP reloads the TLS certificates and never stops the node. Under systemd, the node reports
+    its startup and status with sd_notify and feeds the watchdog.
 
     Flags override REPLOG_... environment variables, which override the configuration file. The file is optional.
 
@@ -154,7 +156,10 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
 
     from replog.cli_kit.signals import stopped_by_signals
     from replog.embedding import run_replica
+    from replog.node.monitoring.health import live_checks, ready_checks
+    from replog.process.service_manager import ServiceManager
 
+    manager = ServiceManager()
     nodes: list[Node] = []
 
     def reload_certificates() -> None:
@@ -166,8 +171,16 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
 
     def on_stop(name: str) -> None:
         structlog.get_logger(__name__).info("stopping", signal=name)
+        manager.report_stopping()
 
-    with stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=reload_certificates):
+    def is_alive() -> bool:
+        return not any(check.problem for check in live_checks(node))
+
+    def status() -> str:
+        problems = "; ".join(check.problem for check in (*live_checks(node), *ready_checks(node)) if check.problem)
+        return f"not ready: {problems}" if problems else "ready, leader" if node.replica.is_leading else "ready"
+
+    with closing(manager), stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=reload_certificates):
         async with trio.open_nursery() as nursery:
             node = await nursery.start(partial(run_replica, settings, machine, recorder=recorder))
             nodes.append(node)
@@ -179,3 +192,4 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
                 code=node.driver.verifier.code,
             )
             settle_in()
+            await manager.report_forever(is_alive, status)

@@ -197,7 +197,7 @@ def verdict_line(report: ClusterReport) -> Text:
     """Render the health line, such as ``cluster e4c1..9a  DEGRADED: 2 of 3 voters up, writes OK``."""
     from rich.text import Text
 
-    words = report.verdict.replace("_", " ").upper()
+    words = "UNREACHABLE" if report.is_unreachable else report.verdict.replace("_", " ").upper()
     name = f"cluster {short_id(report.cluster_id)}" if report.cluster_id else "cluster unknown"
     return Text.assemble((name, "bold"), "  ", (words, STYLES[report.verdict]), f": {report.summary}")
 

@@ -61,6 +61,8 @@ def _difference(slot: int, groups: list[list[str]]) -> str:
 
 Verdict = Literal["healthy", "degraded", "contradicted", "no_quorum", "hidden", "refused"]
 
+_UNREACHABLE = "no endpoint is reachable"
+
 LAG_SLOTS_MAX = 10_000
 """A voter that lags by more slots than this is named in the summary. It is catching up or too slow for the load."""
 
@@ -119,6 +121,11 @@ class ClusterReport:
     next_steps: tuple[str, ...]
     membership: MembersReport = MembersReport()
     saved: SavedReport = SavedReport()
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether no node answered. The verdict is then ``no_quorum``, but the cluster may be working elsewhere."""
+        return self.summary == _UNREACHABLE
 
 
 def judge(
@@ -213,7 +220,7 @@ def _verdict(standing: QuorumAnalysis, contradictions: list[str], problems: list
 
 def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> str:
     if _is_unreachable(standing):
-        return "no endpoint is reachable"
+        return _UNREACHABLE
     if standing.is_hidden:
         whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} cannot be queried from here"
         return f"{whole}, {_reported_leader(standing) or 'so it is unknown whether writes work'}"
@@ -471,14 +478,19 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     steps += _code_advice(members)
     if len(silent) == len(members):
         steps.append(
-            "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, the "
-            "network may be slow: use a longer --timeout."
+            "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, their "
+            "addresses may have changed, or the network may be slow: use a longer --timeout."
         )
     elif down:
+        replacing = (
+            'run `replog join --replace`, never `replog init`; see "replace a dead node" in docs/operate/membership.md'
+            if standing.spare >= 0 or standing.is_hidden
+            else "never run `replog init`. `replog join --replace` needs a quorum, so bring the other nodes back "
+            'first; see "no quorum" in docs/operate/troubleshooting.md'
+        )
         steps.append(
             f"check {', '.join(f'{_label(member)} ({member.problem})' for member in down)}. If a disk is lost, "
-            "run `replog join --replace`, never `replog init`; "
-            'see "replace a dead node" in docs/operate/membership.md.'
+            f"{replacing}."
         )
     if hanging:
         steps.append(

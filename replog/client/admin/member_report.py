@@ -94,4 +94,5 @@ class MemberReport:
     awaited_peers: tuple[str, ...] = ()
     is_namesake: bool = False
     disowned: tuple[str, ...] = ()
+    has_quorum: bool = False
     versions: NodeVersions | None = None

@@ -174,8 +174,13 @@ class QuorumAnalysis:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether the cluster may have a quorum that this client cannot see, because some voters cannot be polled."""
-        return self.spare < 0 < self.hidden and self.up + self.hidden >= self.quorum
+        """Whether the cluster may have a quorum that this client cannot see, because some voters cannot be polled.
+
+        A leader that cannot be polled may reach voters that no polled node hears. Its followers know whether it does.
+        """
+        unpolled = {member.node for member in self.members if self.is_heard(member)}
+        is_vouched = any(member.up and member.has_quorum and member.leader in unpolled for member in self.members)
+        return self.spare < 0 < self.hidden and (self.up + self.hidden >= self.quorum or is_vouched)
 
     @property
     def word(self) -> tuple[str, list[str]]:

@@ -451,6 +451,7 @@ def _report(view: _PollResult, known: _ClusterFacts) -> MemberReport:
         digest=status.digest,
         is_voter=known.is_voter(view, status.node),
         is_voting=status.is_voting,
+        has_quorum=status.has_quorum,
         is_doubted=status.is_doubted,
         is_storage_full=status.is_storage_full,
         is_quota_full=status.is_quota_full,

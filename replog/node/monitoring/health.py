@@ -7,6 +7,7 @@ restart. A hung event loop fails the probe by not answering. A node is *ready* i
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Final
 
 import attrs
@@ -55,6 +56,13 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     yield Check(
         "applied", f"committed slots have waited {behind_s:.0f} s to be applied" if behind_s > BEHIND_S_MAX else ""
     )
+    lacking = node.sampler.slots_to_catch_up
+    yield Check("caught_up", f"it is catching up; slots left: {lacking:,}" if lacking else "")
+    yield Check("member", "it was removed from the cluster" if replica.membership.was_removed(node.node) else "")
+    yield Check("agreed", "its state differs from another node's" if replica.contradiction is not None else "")
+    if (credentials := node.transport.trust.credentials) is not None:
+        is_expired = credentials.valid_until < datetime.now(UTC)
+        yield Check("certificate", "its certificate has expired, so nobody can connect" if is_expired else "")
     if is_strict:
         yield Check(
             "quorum", "" if replica.is_quorum_heard else "it has no contact with a leader that reaches a quorum"

@@ -28,6 +28,7 @@ from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.status import Activity
 
+from .catch_up import CatchUpTracker
 from .slow_turns import LongTurns
 
 SAMPLE_INTERVAL_S: Final = 0.5
@@ -75,6 +76,7 @@ class Sampler:
         self._goal = 0
         self._goal_at_s = 0.0
         self._behind_since_s: float | None = None
+        self._catch_up = CatchUpTracker()
         self._late_s = 0.0
         self.activity = Activity()
         """The activity in the last complete interval."""
@@ -125,6 +127,8 @@ class Sampler:
         elif self._behind_since_s is None:
             self._behind_since_s = self._goal_at_s
         self._goal, self._goal_at_s = max(replica.goal, replica.chosen_through), now_s
+        if replica.leader:
+            self._catch_up.observe(now_s, self._goal)
 
     def _sample_disk(self) -> None:
         with suppress(OSError, ValueError):  # ValueError: the data directory has no subdirectories yet
@@ -150,6 +154,11 @@ class Sampler:
     def behind_s(self) -> float:
         """How long chosen slots have been waiting to be applied; 0 if none has waited for half a second."""
         return 0.0 if self._behind_since_s is None else trio.current_time() - self._behind_since_s
+
+    @property
+    def slots_to_catch_up(self) -> int:
+        """How many committed slots the node must still apply to count as caught up; 0 if it keeps up."""
+        return self._catch_up.slots_behind(trio.current_time(), self._replica.goal, self._driver.applied_through)
 
     @property
     def sync_ms(self) -> tuple[float, float] | tuple[None, None]:

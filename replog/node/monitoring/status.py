@@ -68,6 +68,7 @@ def report(node: NodeView) -> NodeStatus:
         checkpoint_digest=checkpoint_digest.hex(),
         is_voter=is_voter,
         is_voting=replica.is_voting,
+        has_quorum=replica.is_quorum_heard,
         is_doubted=bool(driver.peer_handler.suspected_rollbacks),
         is_reformatted=driver.identity_check.is_reformatted,
         awaited_peers=[node_name(peer) for peer in replica.local_state.awaited_peers],

@@ -148,8 +148,8 @@ async def test_sigterm_removes_the_temporary_files_of_a_restore(tmp_path: Path, 
     )
     assert process.stdin is not None
     async with process.stdin:
-        await process.stdin.send_all(backup.read_bytes()[:1000])
-        await until(lambda: any(spool.glob("*/*.backup")))
+        await process.stdin.send_all(await trio.Path(backup).read_bytes())
+        await until(lambda: any(files for _, _, files in os.walk(spool) if "piped.backup" in files))
         process.terminate()
         assert await process.wait() == -signal.SIGTERM
     assert os.listdir(spool) == []

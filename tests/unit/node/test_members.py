@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from replog.client import Client, Members, decode_entry
-from replog.errors import ChangeRefused, MemberRemoved
+from replog.errors import ChangeRefused, MemberRemoved, Refused
 from replog.joining import join_directory, rejoin_directory
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
@@ -293,6 +293,17 @@ async def test_a_change_that_is_told_as_lost_and_was_made_strands_no_directory(
         rejoined = await rejoin_directory(client, directory)
         assert (rejoined.identity.node, rejoined.members.learners) == (3, ("n3",))
         assert rejoined.members.incarnations["n3"] == rejoined.identity.incarnation.hex()
+
+
+async def test_a_removed_node_is_told_which_option_it_needs_to_rejoin(tmp_path: Path, unused_ports: list[int]) -> None:
+    """The log forgets the address of a removed node."""
+    directory, address = tmp_path / "new", f"127.0.0.1:{unused_ports[0]}"
+    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+        await join_directory(client, directory, address)
+        await client.change_members(["n1"])
+        with pytest.raises(Refused, match="--address"):
+            await rejoin_directory(client, directory)
+        assert (await rejoin_directory(client, directory, address)).members.learners == ("n3",)
 
 
 async def test_a_follower_of_the_log_sees_the_change(tmp_path: Path) -> None:

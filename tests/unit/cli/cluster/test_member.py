@@ -138,9 +138,21 @@ def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, caps
     assert "run the same command again" in capsys.readouterr().err
 
 
-def test_a_node_that_finds_no_quorum_to_rejoin_is_told_what_else_there_is(replog: Replog) -> None:
-    """The others may have lost their votes with it."""
+def test_rejoin_mentions_disaster_recovery_only_for_a_lost_quorum(
+    replog: Replog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The endpoints may just be wrong, or the leader slow."""
     done = replog("rejoin", "n1", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
-    assert done.code == 3
-    assert "needs a quorum of the other nodes" in done.err
-    assert "`replog recover survey`" in done.err
+    assert (done.code, "REPLOG_ENDPOINTS" in done.err, "recover" in done.err) == (3, True, False)
+
+    async def no_leader(*_arguments: object) -> None:
+        raise Unavailable("no leader answered.")
+
+    monkeypatch.setattr("replog.cli.cluster.join.ask_members", no_leader)
+    monkeypatch.setattr("replog.cli.cluster.join._DIAGNOSIS_S", 30.0)
+    with fake_cluster(3) as nodes:
+        done = replog("rejoin", "n1", "--endpoints", nodes[0].address)
+        assert (done.code, "recover" in done.err) == (3, False)
+        nodes[1].mood = nodes[2].mood = "hangs_up"
+        done = replog("rejoin", "n1", "--endpoints", nodes[0].address)
+    assert done.err.index("can lose acknowledged commands") < done.err.index("`replog recover survey`")

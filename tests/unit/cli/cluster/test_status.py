@@ -47,7 +47,7 @@ def test_a_cluster_that_takes_no_writes_ends_with_three(replog: Replog) -> None:
         assert replog("status", "--endpoints", addresses).code == 3
     done = replog("status", "--endpoints", addresses)
     assert done.code == 3
-    assert "NO QUORUM: no endpoint is reachable" in done.out
+    assert "UNREACHABLE: no endpoint is reachable" in done.out
 
 
 def test_the_endpoints_come_from_the_environment_too(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -276,3 +276,21 @@ def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
             assert Serving(process).wait_for("serving")["state_machine"] == "echo:Echo"
         finally:
             process.kill()
+
+
+def test_systemd_learns_of_the_start_the_health_and_the_stop(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    format_data(file)
+    name = f"replog-test-{os.getpid()}"
+    monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
+    monkeypatch.setenv("WATCHDOG_USEC", "400000")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{name}")
+        systemd.settimeout(DEADLINE_S)
+        messages = iter(lambda: systemd.recv(4096).decode(), None)
+        with serving("--config", file) as replica:
+            assert next(messages) == "READY=1"
+            assert "STATUS=ready, leader" in messages
+            assert "WATCHDOG=1" in messages
+            replica.process.send_signal(signal.SIGTERM)
+            assert any(message.startswith("STOPPING=1") for message in messages)
+            assert replica.process.wait(DEADLINE_S) == 0

@@ -401,3 +401,16 @@ def test_ballots_of_changed_members_are_compared() -> None:
     """Of two that say they lead, the one whose members are newer; one that can't be read is below both."""
     report = judged(up(1, ballot="v2/1.n1"), up(2, role="leader", ballot="v3/1.n2"), up(3, role="leader", ballot="odd"))
     assert report.leader == "n2"
+
+
+def test_a_follower_vouches_for_a_leader_that_has_moved() -> None:
+    """After an address change, the only node that answers may hear no voter but the leader."""
+    links = {"n1": "", "n3": "x", "n4": "x", "n5": "x"}
+    others = [down(number) for number in (1, 3, 4, 5)]
+    assert judged(up(2, links=links, has_quorum=True), *others, voters=5).verdict == "hidden"
+    assert judged(up(2, links=links, has_quorum=False), *others, voters=5).verdict == "no_quorum"
+
+
+def test_replacing_a_node_is_not_advised_without_a_quorum() -> None:
+    (step,) = judged(up(1), down(2), down(3)).next_steps
+    assert "`replog join --replace` needs a quorum" in step

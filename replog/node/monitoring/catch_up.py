@@ -1,0 +1,32 @@
+"""Decide whether a node has caught up, for the readiness probe.
+
+Under load a healthy node is always a few slots behind, and slots vary in size, so a slot count is no measure. A node
+counts as caught up if it has applied everything that a leader had committed a moment ago. A node that has just started
+or reconnected has no such observation yet, so it is behind until it shows otherwise.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+STALE_S_MAX: Final = 2.0
+"""How old the commit position that a node has reached may be."""
+
+
+class CatchUpTracker:
+    """Remembers the cluster's commit positions of the last ``STALE_S_MAX`` seconds."""
+
+    def __init__(self) -> None:
+        self._seen: deque[tuple[float, int]] = deque()
+
+    def observe(self, now_s: float, committed: int) -> None:
+        """Record the commit position. Call this periodically, and only while the node knows a leader."""
+        self._seen.append((now_s, committed))
+        while self._seen[0][0] < now_s - STALE_S_MAX:
+            self._seen.popleft()
+
+    def slots_behind(self, now_s: float, committed: int, applied: int) -> int:
+        """Return how many committed slots the node has not applied, or 0 if it counts as caught up."""
+        is_recent = any(at_s >= now_s - STALE_S_MAX and applied >= slot for at_s, slot in self._seen)
+        return 0 if is_recent else max(0, committed - applied)

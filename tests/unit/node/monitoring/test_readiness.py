@@ -1,0 +1,51 @@
+"""A node is not ready until it has caught up, and stays ready while it keeps up."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from replog.node.monitoring.catch_up import CatchUpTracker
+from replog.node.monitoring.health import ready_checks
+from replog.paxos.replica import Replica
+from tests.unit.node.stage import eventually, stage
+
+
+def test_a_node_that_starts_behind_is_behind_at_once_and_until_the_end() -> None:
+    tracker = CatchUpTracker()
+    assert tracker.slots_behind(0.0, 400, 0) == 400
+    for step in range(1, 5):
+        tracker.observe(step / 2, 400)
+        assert tracker.slots_behind(step / 2, 400, 100 * step) == 400 - 100 * step
+
+
+def test_a_node_under_load_keeps_up_without_ever_reaching_the_end() -> None:
+    tracker = CatchUpTracker()
+    tracker.observe(0.0, 0)
+    for step in range(1, 20):
+        tracker.observe(step / 2, 1000 * step)
+        assert tracker.slots_behind(step / 2, 1000 * step, 1000 * step - 500) == 0
+
+
+def test_a_node_that_returns_from_a_partition_is_behind_at_once() -> None:
+    tracker = CatchUpTracker()
+    tracker.observe(0.0, 100)
+    assert tracker.slots_behind(60.0, 5000, 100) == 4900
+
+
+async def test_the_probe_fails_for_a_backlog_and_for_an_expired_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with stage(tmp_path, count=1) as cluster:
+        node = cluster[1].node
+        await eventually(lambda: not any(check.problem for check in ready_checks(node)), "it is ready")
+        with monkeypatch.context() as patch:
+            patch.setattr(node.sampler, "_catch_up", CatchUpTracker())  # as after a start
+            patch.setattr(Replica, "goal", node.applied_through + 400)
+            assert [check.name for check in ready_checks(node) if check.problem] == ["caught_up"]
+        with monkeypatch.context() as patch:
+            patch.setattr(node.transport.trust, "credentials", SimpleNamespace(valid_until=datetime.now(UTC)))
+            assert [check.name for check in ready_checks(node) if check.problem] == ["certificate"]

@@ -3,10 +3,21 @@
 groups:
   - name: replog
     rules:
-      - alert: ReplogDown
+      # A cluster that is down has no series. It is remembered for a day, and then for as long as it has scrape targets.
+      - record: replog:cluster_known
         expr: |
-          group by (job) (last_over_time(replog_build_info[1d]))  # a cluster that is down has no other series
-            unless on (job) group by (job) (up == 1)
+          group by (job) (last_over_time(replog_build_info[1d]))
+            or group by (job) (last_over_time(replog:cluster_known[1d]) and on (job) up)
+
+      # Nodes of release 0.1 do not export the lifetime. It is taken to be a year unless they never had a week left.
+      - record: replog:certificate_lifetime_seconds
+        expr: |
+          replog_certificate_lifetime_seconds
+            or max_over_time(replog_certificate_left_seconds[7d]) < 7 * 86400
+            or 0 * replog_certificate_left_seconds + 365 * 86400
+
+      - alert: ReplogDown
+        expr: replog:cluster_known unless on (job) up == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -38,12 +49,30 @@ groups:
           next: "Restart the missing nodes or repair the network. No acknowledged command is lost."
 
       - alert: ReplogNodeDown
-        expr: up == 0 and on (job) group by (job) (last_over_time(replog_build_info[1d]))
+        expr: up == 0 and on (job) replog:cluster_known
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is down"
           next: "Restart the node. Its log says why it exited."
+
+      - alert: ReplogMemberMissing  # service discovery drops the target of a deleted pod, so `up` does not show it
+        expr: |
+          max by (job, node) (replog_peer_connected) == 0
+            and on (job) replog_has_quorum == 1
+            unless on (job) up == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: no node reaches the member {{ $labels.node }}"
+          next: "Run replog status. Start the node, or repair its network or its address."
+
+      - alert: ReplogRestarting  # each restart resets the `for` of the other alerts
+        expr: resets(replog_uptime_seconds[30m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} restarted {{ $value }} times in 30 minutes"
+          next: "Read the failed events in its log. If there are none, look for the OOM killer or a watchdog."
 
       - alert: ReplogOneFailureAway
         expr: |
@@ -84,7 +113,9 @@ groups:
 
       - alert: ReplogCatchUpImpossible
         expr: |
-          min by (job) (replog_log_oldest_age_seconds) < 3 * max by (job) (replog_state_fetch_seconds)
+          # A log is also young after a snapshot install, without being compacted.
+          min by (job) (replog_log_oldest_age_seconds unless changes(replog_first_log_slot[5m]) == 0)
+            < 3 * max by (job) (replog_state_fetch_seconds)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -108,6 +139,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: fsync takes {{ $value | humanizeDuration }}"
           next: "Run replog leader transfer if this node leads, and replace the disk."
+
+      - alert: ReplogDiskHangs  # an fsync that never returns is in no histogram
+        expr: replog_oldest_write_seconds > 10 unless replog_storage_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a log write has been hanging for {{ $value | humanizeDuration }}"
+          next: "Check the disk and the kernel log. The node continues when the write returns."
 
       - alert: ReplogStorageFilling
         expr: predict_linear(replog_disk_free_bytes[1h], 4 * 3600) < 0
@@ -161,7 +200,10 @@ groups:
           next: "Run replog status for the reason. Usually: check the disk, stop the node and run replog rejoin. See docs/operate/troubleshooting.md."
 
       - alert: ReplogDamage
-        expr: increase(replog_events_total{event="slot_damaged"}[1h]) > 0
+        expr: |
+          increase(replog_events_total{event="slot_damaged"}[1h]) > 0
+            # Corruption that a node finds at startup is counted before the first scrape.
+            or (replog_events_total{event="slot_damaged"} > 0 and ignoring (event) replog_uptime_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} found a corrupt record and is repairing it from its peers"
@@ -174,6 +216,14 @@ groups:
           summary: "{{ $labels.instance }}: replicas have different states, and no majority agrees"
           next: "Pause the clients, keep every data directory, and start any voter that is down. See docs/operate/disaster-recovery.md."
 
+      - alert: ReplogCodeOutvoted
+        expr: replog_code_outvoted == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: its code computes other results than the cluster"
+          next: "Stop the deploy, and run the previous code on this node. See docs/operate/upgrade.md."
+
       - alert: ReplogClockAstray
         expr: abs(replog_clock_offset_seconds) > 5
         for: 5m
@@ -185,22 +235,45 @@ groups:
       - alert: ReplogBackupStale
         expr: |
           time() - max by (job) (replog_backup_last_success_timestamp_seconds) > 26 * 3600
-          and max by (job) (replog_uptime_seconds) > 26 * 3600
+          and on (job) (  # a cluster without any backup has a day of grace, which restarts do not renew
+            replog_backup_last_success_timestamp_seconds > 0
+              or replog_uptime_seconds > 26 * 3600
+              or replog:cluster_known offset 26h
+          )
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: no backup for more than a day"
           next: "Run replog backup create, and check why the scheduled backup failed."
 
-      - alert: ReplogCertificateExpires
-        expr: replog_certificate_left_seconds < 14 * 86400
+      - alert: ReplogArchiveStalled  # for clusters that were ever archived; an idle cluster has nothing to archive
+        expr: |
+          0 < max by (job) (max_over_time(replog_archived_slot[30m]))
+            < max by (job) (max_over_time(replog_chosen_slot[30m] offset 30m))
+          and max by (job) (max_over_time(replog_archived_slot[30m])) < max by (job) (replog_chosen_slot)
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
-          next: "Run replog cert renew and copy the directories to the nodes. No restart is needed."
+          summary: "{{ $labels.job }}: commands have not been archived for more than 30 minutes"
+          next: "Check that replog archive runs, and read its stderr. Fix it before the cluster compacts those slots."
+
+      - alert: ReplogCertificateNotRenewed
+        expr: increase(replog_links_total{what="tls_reload_failed"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses its new TLS files, and would not start with them"
+          next: "Do not restart the node yet. Fix what the certificates_not_renewed log event or replog cert check reports."
+
+      - alert: ReplogCertificateExpires
+        expr: replog_certificate_left_seconds < clamp_max(replog:certificate_lifetime_seconds / 4, 14 * 86400)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a certificate of its chain expires in {{ $value | humanizeDuration }}"
+          next: "replog cert check shows which. Renew it with replog cert renew or at your CA. No restart is needed."
 
       - alert: ReplogCertificateExpiresSoon
-        expr: replog_certificate_left_seconds < 3 * 86400
+        expr: replog_certificate_left_seconds < clamp_max(replog:certificate_lifetime_seconds / 12, 3 * 86400)
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}, and peers will then refuse the node"
-          next: "Run replog cert renew now, and copy the directories to the nodes."
+          summary: "{{ $labels.instance }}: a certificate of its chain expires in {{ $value | humanizeDuration }}, and peers will then refuse the node"
+          next: "Renew it now with replog cert renew or at your CA, and copy the files to the node."

@@ -413,3 +413,253 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 18m
         exp_samples: []
+
+  - name: a 24-hour certificate is renewed after 16 hours, then not again
+    interval: 5m
+    input_series:
+      - series: 'replog_certificate_left_seconds{job="shop",instance="n1"}'
+        values: '32400-300x12 86400 20000x3 7000x3'
+      - series: 'replog_certificate_lifetime_seconds{job="shop",instance="n1"}'
+        values: '86400x21'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples:
+          - {labels: '{alertname="ReplogCertificateExpires"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 100m
+        exp_samples:
+          - {labels: '{alertname="ReplogCertificateExpires"}', value: 1}
+          - {labels: '{alertname="ReplogCertificateExpiresSoon"}', value: 1}
+
+  - name: a 24-hour certificate on a node that does not export its lifetime
+    interval: 5m
+    input_series:
+      - series: 'replog_certificate_left_seconds{job="shop",instance="n1"}'
+        values: '86400 28800x3 7000x3'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ReplogCertificateExpires"}', value: 1}
+          - {labels: '{alertname="ReplogCertificateExpiresSoon"}', value: 1}
+
+  - name: a 90-day certificate has two days left at the first scrape
+    interval: 1m
+    input_series:
+      - series: 'replog_certificate_left_seconds{job="shop",instance="n1"}'
+        values: '172800x3'
+      - series: 'replog_certificate_lifetime_seconds{job="shop",instance="n1"}'
+        values: '7776000x3'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="ReplogCertificateExpires"}', value: 1}
+          - {labels: '{alertname="ReplogCertificateExpiresSoon"}', value: 1}
+
+  - name: a node keeps refusing its new TLS files
+    interval: 1m
+    input_series:
+      - series: 'replog_links_total{job="shop",instance="n1",what="tls_reload_failed"}'
+        values: '_x3 1+2x20 41x10'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ReplogCertificateNotRenewed"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 32m
+        exp_samples: []
+
+  - name: the archive stands still while the log grows, across a restart, and then resumes
+    interval: 1m
+    input_series:
+      - series: 'replog_archived_slot{job="shop",instance="n1"}'
+        values: '100x45 stale _ 0 100x11 700+10x10'
+      - series: 'replog_chosen_slot{job="shop",instance="n1"}'
+        values: '100+10x45 stale _ 580+10x23'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="ReplogArchiveStalled"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples:
+          - {labels: '{alertname="ReplogArchiveStalled"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+
+  - name: an idle cluster has nothing to archive
+    interval: 1m
+    input_series:
+      - series: 'replog_archived_slot{job="shop",instance="n1"}'
+        values: '100x70'
+      - series: 'replog_chosen_slot{job="shop",instance="n1"}'
+        values: '100x60 101x9'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 68m
+        exp_samples: []
+
+  - name: a cluster that was never archived
+    interval: 1m
+    input_series:
+      - series: 'replog_archived_slot{job="shop",instance="n1"}'
+        values: '0x70'
+      - series: 'replog_chosen_slot{job="shop",instance="n1"}'
+        values: '100+10x70'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 68m
+        exp_samples: []
+
+  - name: a cluster stays down for more than a day
+    interval: 5m
+    input_series:
+      - series: 'up{job="shop",instance="n1"}'
+        values: '1 0x320'
+      - series: 'replog_build_info{job="shop",instance="n1",version="1"}'
+        values: '1 stale'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h
+        exp_samples:
+          - {labels: '{alertname="ReplogDown"}', value: 1}
+          - {labels: '{alertname="ReplogNodeDown"}', value: 1}
+
+  - name: a member has no scrape target any more
+    interval: 1m
+    input_series:
+      - series: 'up{job="shop",instance="n1"}'
+        values: '1x20'
+      - series: 'replog_has_quorum{job="shop",instance="n1"}'
+        values: '1x20'
+      - series: 'replog_peer_connected{job="shop",instance="n1",node="n5"}'
+        values: '1 0x15 1x3'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="ReplogMemberMissing"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+
+  - name: a node restarts again and again
+    interval: 1m
+    input_series:
+      - series: 'replog_uptime_seconds{job="shop",instance="n1"}'
+        values: '9000 9060 20 80 30 90 10+60x40'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="ReplogRestarting"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: corruption is found at startup
+    interval: 1m
+    input_series:
+      - series: 'replog_events_total{job="shop",instance="n1",event="slot_damaged"}'
+        values: '1x70'
+      - series: 'replog_uptime_seconds{job="shop",instance="n1"}'
+        values: '10+60x70'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="ReplogDamage"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+
+  - name: a log write hangs, and later only waits for space
+    interval: 1m
+    input_series:
+      - series: 'replog_oldest_write_seconds{job="shop",instance="n1"}'
+        values: '0 30+60x9'
+      - series: 'replog_storage_full{job="shop",instance="n1"}'
+        values: '0x5 1x4'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="ReplogDiskHangs"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="ReplogStorageFull"}', value: 1}
+
+  - name: a deploy computes other results
+    interval: 1m
+    input_series:
+      - series: 'replog_code_outvoted{job="shop",instance="n1"}'
+        values: '0 1x4 0x2'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="ReplogCodeOutvoted"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+
+  - name: a log is young after a snapshot install
+    interval: 1m
+    input_series:
+      - series: 'replog_log_oldest_age_seconds{job="shop",instance="n1"}'
+        values: '0+60x20'
+      - series: 'replog_state_fetch_seconds{job="shop",instance="n1"}'
+        values: '600x20'
+      - series: 'replog_first_log_slot{job="shop",instance="n1"}'
+        values: '5000x20'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+
+  - name: daily restarts do not hide that there never was a backup
+    interval: 5m
+    input_series:
+      - series: 'replog_build_info{job="shop",instance="n1",version="1"}'
+        values: '1x320'
+      - series: 'replog_backup_last_success_timestamp_seconds{job="shop",instance="n1"}'
+        values: '0x320'
+      - series: 'replog_uptime_seconds{job="shop",instance="n1"}'
+        values: '0+300x160 0+300x160'
+      - series: 'up{job="shop",instance="n1"}'
+        values: '1x320'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h20m
+        exp_samples:
+          - {labels: '{alertname="ReplogBackupStale"}', value: 1}

@@ -1,6 +1,6 @@
 """The alerts are tested, speak of metrics that there are, and see what happens to a real cluster.
 
-``promtool`` comes with Debian's package prometheus; what needs it is skipped without.
+``promtool`` comes with Debian's package prometheus; ``.ci/run`` installs it. Without it, those tests are skipped.
 """
 
 from __future__ import annotations
@@ -55,6 +55,19 @@ def test_the_dashboard_is_one() -> None:
     places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in panels]
     assert len(set(places)) == len(panels) > 10
     assert all(panel["targets"] and panel["title"] for panel in panels)
+
+
+def test_stat_panels_show_the_present() -> None:
+    """With a range query, a stat panel keeps the last value of a cluster that is down."""
+    panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
+    stats = [panel for panel in panels if panel["type"] == "stat"]
+    assert {(target["instant"], target["range"]) for panel in stats for target in panel["targets"]} == {(True, False)}
+    assert all(panel["fieldConfig"]["defaults"]["noValue"] for panel in stats)
+
+
+def test_every_alert_fires_in_a_test() -> None:
+    alerts = set(re.findall(r"- alert: (\w+)", (FOLDER / "alerts.yml").read_text()))
+    assert alerts == set(re.findall(r'alertname="(\w+)"', (FOLDER / "alerts_test.yml").read_text()))
 
 
 @needs_promtool

@@ -157,6 +157,13 @@ def _certificate_left_s(look: Look) -> dict[str, One]:
     return {} if credentials is None else {"": credentials.valid_until.timestamp() - time.time()}
 
 
+def _certificate_lifetime_s(look: Look) -> dict[str, One]:
+    if look.credentials is None:
+        return {}
+    chain = look.credentials.chain
+    return {"": chain.lifetime_of(chain.first_to_expire).total_seconds()}
+
+
 def _resident_bytes(_look: Look) -> dict[str, One]:
     size = resident_bytes()
     return {} if size is None else {"": size}
@@ -494,8 +501,13 @@ METRICS: Final = (
     ),
     Metric(
         "replog_certificate_left_seconds",
-        "Time until the node's certificate or its CA expires; absent without TLS.",
+        "Time until the first certificate of the node's chain expires; absent without TLS.",
         _certificate_left_s,
+    ),
+    Metric(
+        "replog_certificate_lifetime_seconds",
+        "The whole validity period of that certificate, or of the node's own if that is longer; absent without TLS.",
+        _certificate_lifetime_s,
     ),
     Metric(
         "replog_losses_total",

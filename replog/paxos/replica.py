@@ -746,6 +746,11 @@ class Replica:
         return self._local_state.chosen_through
 
     @property
+    def undecided_values(self) -> list[bytes]:
+        """The values in this node's log that are not known to be chosen."""
+        return self._learner.undecided_values
+
+    @property
     def contradiction(self) -> Contradiction | None:
         """The voters whose state digest differs from this node's; None if none does or a majority shares ours."""
         return self._divergence.contradiction

@@ -37,7 +37,7 @@ ANSWERS_A_TURN_BYTES = 8 * 2**20
 UNVERIFIED_BYTES_MAX = 8 * 2**20
 """The limit on answers that wait for a certificate. Further queries run once those have been sent."""
 WAIT_S_MAX = 1.0
-"""How long a read may wait for its ``min_slot``, or for a follower to obtain and apply a read index."""
+"""How long a read may wait for its ``min_slot``, for a certificate, or for a follower to apply a read index."""
 _REQUEST_BYTES = 64
 """The approximate memory overhead of one request."""
 _REQUEST_COST = 100
@@ -74,6 +74,7 @@ class _UnverifiedAnswers(NamedTuple):
     link: ClientLink
     message: QueryAnswers
     size_bytes: int
+    overdue_at_s: float
 
     @property
     def weight_bytes(self) -> int:
@@ -182,9 +183,23 @@ class ClientReads:
             self._refuse(read, BEHIND, f"this node has applied only up to slot {self._position.applied_through}")
             if not is_leading and self._is_connected(read.caller.link):
                 self._redirect(read.caller.link)
-        left = [*self._pending.values(), *(read for _, _, read in self._early)]
+        self._refuse_overdue_answers(now_s, is_leading=is_leading)
+        left: list[_PendingRead | _UnverifiedAnswers] = [*self._pending.values(), *self._unverified]
+        left += (read for _, _, read in self._early)
         next_s = min((read.overdue_at_s for read in left), default=math.inf)
         self.overdue_at_s = max(next_s, now_s + WAIT_S_MAX / 10)  # limits how often all reads are scanned
+
+    def _refuse_overdue_answers(self, now_s: float, *, is_leading: bool) -> None:
+        """Drop the answers that no certificate has covered in time. This node may be cut off from the leader."""
+        overdue = [answers for answers in self._unverified if answers.overdue_at_s <= now_s]
+        self._unverified = deque(answers for answers in self._unverified if answers.overdue_at_s > now_s)
+        reason = f"this node's results are verified only up to slot {self._position.verified_through}"
+        for answers in overdue:
+            self._unverified_bytes -= answers.weight_bytes
+            link, message = answers.link, answers.message
+            self._send(link, QueryRefused(message.first_id, len(message.answers), BEHIND, reason), 0)
+            if not is_leading and self._is_connected(link):
+                self._redirect(link)
 
     def refuse_waiting(self) -> None:
         """Reject the linearizable reads that are waiting for their read index to be applied, after losing leadership.
@@ -202,19 +217,20 @@ class ClientReads:
         while unverified and unverified[0].message.applied_through <= verified_through:
             answers = unverified.popleft()
             self._unverified_bytes -= answers.weight_bytes
-            self._send(*answers)
+            self._send(answers.link, answers.message, answers.size_bytes)
 
     def refuse_unverified(self) -> None:
         """Reject the reads whose answers wait for a certificate, because their state is refuted or replaced."""
         unverified, self._unverified, self._unverified_bytes = self._unverified, deque(), 0
-        for link, message, _ in unverified:
+        for link, message, *_ in unverified:
             self._send_elsewhere(link, message.first_id, len(message.answers))
 
     def _send_elsewhere(self, link: ClientLink, first_id: int, count: int) -> None:
         """Tell a client to repeat its reads at the leader."""
         reason = "this node is a witness, or its state is being replaced by a snapshot"
         self._send(link, QueryRefused(first_id, count, Refusal.NOT_LEADER.value, reason), 0)
-        self._redirect(link)
+        if self._is_connected(link):
+            self._redirect(link)
 
     def on_confirmed(self, reads: Iterable[ReadReady], now_s: float) -> None:
         for ready in reads:
@@ -346,6 +362,8 @@ class ClientReads:
         if response.applied_through <= self._position.verified_through:
             self._send(link, response, answered_bytes)
         else:
-            self._unverified.append(_UnverifiedAnswers(link, response, answered_bytes))
+            overdue_at_s = read.received_at_s + WAIT_S_MAX
+            self.overdue_at_s = min(self.overdue_at_s, overdue_at_s)
+            self._unverified.append(_UnverifiedAnswers(link, response, answered_bytes, overdue_at_s))
             self._unverified_bytes += self._unverified[-1].weight_bytes
         return answered_bytes

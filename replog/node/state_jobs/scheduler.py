@@ -35,6 +35,7 @@ from replog.node.interface.jobs import (
     requester_name,
 )
 from replog.node.settings import NodeOptions
+from replog.node.verification.flush_gate import FlushGate
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.effects import ReceivedChunk, SendChunk
 from replog.paxos.messages import SnapshotChunk
@@ -110,6 +111,7 @@ class StateJobs:
         self._scrub_cursor = b""
         self._is_flush_unfinished = False
         """Whether a flush has taken buffered writes that are not durable yet."""
+        self._flush_gate = FlushGate(position, replica.chosen_through, replica.undecided_values)
         self._flush_through = BEFORE_LOG
         """The last slot that this flush includes."""
         self.is_installing = False
@@ -214,7 +216,7 @@ class StateJobs:
     @property
     def is_flush_withheld(self) -> bool:
         """Whether the collected changes may not be written yet, because they are not verified (V5)."""
-        return self._is_flush_unfinished and self._flush_through > self._position.verified_through
+        return self._is_flush_unfinished and not self._flush_gate.allows(self._flush_through)
 
     @property
     def is_done_flushing(self) -> bool:

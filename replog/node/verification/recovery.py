@@ -66,6 +66,7 @@ class Recovery:
             code=self._code,
             certified_code=refutation.certified_code or "several",
             snapshot_in_s=self._backoff_s,
+            next="if no member can send a snapshot, start one node with the previous code",
         )
         self._fetch_at_s = now_s + self._backoff_s
         self._backoff_s = min(max(2 * self._backoff_s, FIRST_BACKOFF_S), self._options.verify_backoff_s_max)

@@ -249,7 +249,7 @@ async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
                 told += more
             assert await process.wait() == 0
             facts = [json.loads(line) for line in told.splitlines()]
-            assert facts[-1]["last_slot"] == last
+            assert last <= facts[-1]["last_slot"] <= (await client.status()).chosen_through  # a certificate may follow
     assert len(list((tmp_path / "spool").glob("*.segment"))) == 1
     assert len(list(store.iterdir())) >= 3
 

@@ -61,6 +61,13 @@ def extremes(kind: msgspec.inspect.Type) -> list[Any]:
         case msgspec.inspect.ListType() | msgspec.inspect.VarTupleType():
             inner = extremes(kind.item_type)
             return [inner[:1], [], inner[:1] * 5_000, *([value] for value in inner[1:])]
+        case msgspec.inspect.DictType():
+            keys, values = extremes(kind.key_type), extremes(kind.value_type)
+            return [{keys[0]: values[0]}, {}, *({key: values[0]} for key in keys), *({keys[0]: one} for one in values)]
+        case msgspec.inspect.UnionType():
+            return [value for member in kind.types for value in extremes(member)]
+        case msgspec.inspect.NoneType():
+            return [None]
         case _:
             raise AssertionError(f"no values for {kind}")
 

@@ -108,6 +108,12 @@ MUTANTS = (
         "if self.set_aside():",
     ),
     _mutant(
+        "V5: a restarted node flushes slots that a certificate in its log overrules",
+        "node/verification/flush_gate.py",
+        " and state.certified_slot >= self._disputed_through",
+        "",
+    ),
+    _mutant(
         "V6: a certificate is not compared with the node's own digest",
         LEDGER,
         "if own != certificate.digest and not is_forgotten:",

@@ -15,8 +15,7 @@ import attrs
 import sniffio
 import trio
 
-from replog.client import Client, ClientOptions
-from replog.client.factory import ClientContext, client_class
+from replog.client import Client, ClientOptions, connect
 from replog.config import ReplicaConfig, load_config
 from replog.errors import ReplogError
 from replog.node.event_log import SteadyLog
@@ -110,10 +109,11 @@ class _Launch:
 
     async def connect(self, stack: AsyncExitStack, bridge: Bridge) -> EmbeddedReplica:
         """Start the replica's client on the program's event loop. Closing ``stack`` closes it."""
-        kind, name = _embedded(client_class(self.options)), f"embedded in {node_name(bridge.node.node)}"
-        replica = kind(bridge.endpoints, name=name, options=self.options, tls=self.config.tls)
-        await stack.enter_async_context(ClientContext(lambda: replica))
-        replica._attach(bridge)
+        name = f"embedded in {node_name(bridge.node.node)}"
+        connected = connect(bridge.endpoints, name=name, options=self.options, tls=self.config.tls)
+        client = await stack.enter_async_context(connected)
+        replica = _embedded(type(client))(bridge.node, client, bridge=bridge)
+        stack.callback(replica._close)
         return replica
 
 

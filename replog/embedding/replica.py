@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator
 
 from replog.client import Client
 from replog.client.core.reads import Read
+from replog.node.server import Node
 from replog.wire.status import NodeStatus
 
-from .bridge import Bridge
+from .bridge import Bridge, current_call_soon
 from .leadership import Term, TermIterator, Terms
 from .local_reads import LocalReads
 
@@ -24,10 +25,13 @@ class EmbeddedReplica(Client):
     ``replog.Client``. From other threads, use ``replog.blocking``.
     """
 
-    def _attach(self, bridge: Bridge) -> None:
-        """Connect this client, which has just started, to its replica."""
-        self._bridge = bridge
-        self._node = bridge.node
+    def __init__(self, node: Node, client: Client, *, bridge: Bridge | None = None) -> None:
+        """Combine a running node with a running client. Only trio programs may omit ``bridge``."""
+        self.__dict__ = (
+            client.__dict__
+        )  # Share the client's state, so that inherited methods cost nothing extra.
+        self._bridge = bridge = bridge or Bridge(node, current_call_soon(), lambda _error: None)
+        self._node = node
         self._local_reads = LocalReads(bridge, self._loop)
         self._terms = Terms(bridge, self._loop.check)
 
@@ -65,8 +69,8 @@ class EmbeddedReplica(Client):
         session = self._io_loop.session
         return self._options.follower_reads is not False and session.abandoned_through < session.answered_below
 
-    async def _leave(self) -> None:
+    def _close(self) -> None:
+        """End the terms and the local reads, just before the client is closed."""
         if not isinstance(self._refusal, RuntimeError):  # In a forked child, the waiting tasks belong to the parent.
             self._terms.close()
             self._local_reads.close()
-        await super()._leave()

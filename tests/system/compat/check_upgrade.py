@@ -10,12 +10,15 @@ from pathlib import Path
 
 import pytest
 
+import replog
+from replog import blocking
 from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 from replog.wire.profile import RELEASE
 
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state
 from .other_python import VERSION, other_python
+from .programs.ledger import Ledger
 from .releases import RELEASES, ROOT, TODAY, Release, Tree
 
 PREVIOUS = RELEASES[-1]
@@ -148,6 +151,28 @@ def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
             refusal = f"n3 runs replog 0.1.0, which has cluster versions up to 9, but n1 runs replog {RELEASE}"
             cluster.wait_until("n3 is refused", lambda: refusal in (tmp_path / "n1.log").read_text())
             restart(cluster, load, "n3", TODAY)
+
+
+@pytest.mark.timeout(600)
+def test_follower_reads_and_min_slot_work_beside_the_previous_release(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    """Today's embedded replica follows a leader that serves no read index, and old nodes ignore ``min_slot``."""
+    previous = tree_of(PREVIOUS)
+    options = replog.ClientOptions(timeout_s=WAIT_S_MAX, follower_reads=True)
+    with Cluster(tmp_path, "ledger", 3) as cluster:
+        cluster.init(previous)
+        cluster.start(previous)
+        cluster.stop_node("n3")
+        with blocking.open_replica(tmp_path / "n3.toml", Ledger(), options=options) as replica:
+            for count, address in enumerate([*cluster.addresses.values()] * 3, 1):
+                with blocking.connect([address], options=options) as client:
+                    slot = replica.submit(b"a%d:" % count).slot
+                    readers = (replica, client) if count % 2 else (client, replica)
+                    replies = [reader.query(b"", consistency="stale", min_slot=slot) for reader in readers]
+                    replies += [reader.query(b"") for reader in readers]
+                    assert {json.loads(reply)["count"] for reply in replies} == {str(count)}
+        assert "can't be decoded" not in (tmp_path / "n1.log").read_text() + (tmp_path / "n2.log").read_text()
 
 
 @pytest.mark.timeout(600)

@@ -13,10 +13,13 @@ from typing import Any
 
 import anyio
 import pytest
+import trio
 
 import replog
 from replog import blocking
+from replog.client.tracing import TracedClient
 from replog.errors import StorageError
+from replog.recipes import Store
 from replog.state_machine import Command, State, StateView
 
 from .machines import Ledger
@@ -166,6 +169,47 @@ def test_a_linearizable_read_waits_for_a_command_whose_caller_gave_up(single: re
                 assert int((await replica.submit(b"a", timeout=DEADLINE_S)).reply) == count + 1
 
     asyncio.run(program())
+
+
+def test_a_traced_replica_still_reads_locally(single: replog.ReplicaConfig) -> None:
+    async def program() -> None:
+        options = replog.ClientOptions(tracing=True, timeout_s=DEADLINE_S)
+        async with asyncio.timeout(DEADLINE_S), replog.open_replica(single, NamedLedger(), options=options) as replica:
+            assert isinstance(replica, TracedClient)
+            assert (await replica.submit(b"a")).reply == b"1"
+            while await replica.query(b"thread", consistency="stale") != b"MainThread":
+                pass
+
+    asyncio.run(program())
+
+
+async def test_a_trio_program_may_combine_its_own_node_and_client(single: replog.ReplicaConfig) -> None:
+    async with trio.open_nursery() as nursery:
+        node = await nursery.start(replog.run_replica, single, Ledger())
+        async with replog.connect(list(single.members.values())) as client:
+            replica = replog.EmbeddedReplica(node, client)
+            assert (await replica.submit(b"a", timeout=DEADLINE_S)).reply == await replica.query(b"a") == b"1"
+        with pytest.raises(replog.Unavailable):
+            replica.status()
+        nursery.cancel_scope.cancel()
+
+
+def test_typed_calls_and_watches_work_on_every_form(run: Run, single: replog.ReplicaConfig) -> None:
+    options = replog.ClientOptions(timeout_s=DEADLINE_S)
+
+    async def program() -> None:
+        async with replog.open_replica(single, Store(), options=options) as replica, replica.watch(Store.kv) as watch:
+            assert (await anext(watch)).reset
+            await replica.call(Store.kv.put, "a", "1")
+            assert [change.key for change in (await anext(watch)).changes] == ["a"]
+            assert await replica.with_options(consistency="stale").call(Store.kv.get, "a") == "1"
+
+    run(program)
+    with blocking.open_replica(single, Store(), options=options) as replica, replica.watch(Store.kv) as watch:
+        assert [change.key for change in next(watch).changes] == ["a"]
+        replica.call(Store.kv.put, "b", "2")
+        assert [change.key for change in next(watch).changes] == ["b"]
+        assert replica.call(Store.kv.get, "b") == "2"
 
 
 # --- leadership ---

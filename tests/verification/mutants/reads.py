@@ -64,6 +64,7 @@ MUTANTS = (
         "a follower asks a leader of an older release for a read index",
         0,
         (Change(FOLLOWER, " or not peer.reply.serves_read_index", ""),),
+        tests=ROLE_TESTS,
     ),
     Mutant(
         "a node ignores min_slot",
@@ -74,6 +75,7 @@ MUTANTS = (
         "a client accepts an answer below its min_slot",
         0,
         (Change("client/core/reads.py", "if message.applied_through < read.min_slot:", "if False:"),),
+        tests=("tests/unit/client/core/test_reads.py",),
     ),
     Mutant(
         "a term's fence is counted by each node",

@@ -21,9 +21,9 @@ MUTANTS = (
     _mutant("a fired timer stays pending", TIMERS, "        self.write({name: None})\n", "", TIMER_TESTS),
     _mutant(
         "a cancelled timer fires",
-        "apply/state_access.py",
-        "self.timer_writes[name] = None",
-        "self.timer_writes.pop(name, None)",
+        "apply/executor.py",
+        "        timers.write(writes)\n",
+        "        timers.write({name: timer for name, timer in writes.items() if timer is not None})\n",
     ),
     _mutant(
         "a failed command schedules its timers", "apply/state_access.py", "        self.timer_writes.clear()\n", ""

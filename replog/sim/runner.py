@@ -238,6 +238,7 @@ class Simulation:
 
     def _is_settled(self) -> bool:
         if not self._is_idle:
+            self._timers_due_ms = self.checker.stamp_ms + TIMER_DELAY_MS_MAX  # the last commands may set timers too
             return False
         members = self._members
         up = [

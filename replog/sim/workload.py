@@ -146,21 +146,22 @@ class RegisterWorkload:
             return b"?%d.%d" % (client, number)
         if kind < 0.04:
             return b"[%d/%d.%d" % (FRAMES - random.randrange(40), client, number)
-        if kind < 0.12:
+        if kind < (0.12 if client else 0.6):  # the first client mostly sets timers
             return self._timer_command(random, b"t%d.%d" % (client, number))
         return b"r%d=%d.%d" % (random.randrange(5), client, number)
 
     def _timer_command(self, random: random_module.Random, unique: bytes) -> bytes:
         """Return a command that cancels or schedules a timer. The timer writes, raises or sets another timer."""
-        name = random.choice((b"a", b"b", b"c", b"d", b"failing"))
-        if random.random() < 0.15:
+        name = random.choice((b"a", b"a", b"b", b"b", b"c", b"d", b"failing"))
+        if random.random() < 0.2:
             return b"@%s//%s" % (name, unique)
         kind = random.random()
         if kind < 0.2:
             payload = self._timer_command(random, unique)
         else:
             payload = b"!" + unique if kind < 0.3 else b"r%d=%s" % (random.randrange(5), unique)
-        return b"@%s/%d/%s" % (name, random.choice((-5, 0, 20, 20, random.randrange(TIMER_DELAY_MS_MAX))), payload)
+        delay_ms = random.choice((-5, 0, 20, 20, random.randrange(TIMER_DELAY_MS_MAX), TIMER_DELAY_MS_MAX))
+        return b"@%s/%d/%s" % (name, delay_ms, payload)
 
     def query(self, random: random_module.Random, client: int) -> bytes:
         kind = random.random()

@@ -10,6 +10,7 @@ The logic is async, on anyio. With a blocking client it runs on that client's ev
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
@@ -113,7 +114,12 @@ class Renewal:
 
     def __init__(self, link: Link, renew: Callable[[], Awaitable[bool]], length_s: float, sent_s: float) -> None:
         self._link, self._renew, self._length_s, self._sent_s = link, renew, length_s, sent_s
-        self.is_lost = False
+        self._is_lost = self._is_in_background = False
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease is lost. A blocking program sees that at once, even if its process was just paused."""
+        return self._is_lost or (self._is_in_background and time.monotonic() > self.deadline_s)  # asyncio's clock
 
     @property
     def deadline_s(self) -> float:
@@ -129,12 +135,12 @@ class Renewal:
                 self._sent_s = sent_s
             return is_renewed
 
-        while not self.is_lost:
+        while not self._is_lost:
             await anyio.sleep_until(self._sent_s + self._length_s * RENEW_AFTER)
             is_renewed = False
             with anyio.CancelScope(deadline=self.deadline_s), suppress(ReplogError):
                 is_renewed = await self._link.retry(renew)
-            self.is_lost = not is_renewed
+            self._is_lost = not is_renewed
 
     @asynccontextmanager
     async def cancelling(self) -> AsyncIterator[None]:
@@ -156,7 +162,7 @@ class Renewal:
             tasks.cancel_scope.cancel()
         if failure is not None:
             raise failure
-        self.is_lost |= anyio.current_time() > self.deadline_s  # the block may have kept the event loop busy
+        self._is_lost |= anyio.current_time() > self.deadline_s  # the block may have kept the event loop busy
 
     @contextmanager
     def in_background(self) -> Iterator[None]:
@@ -171,19 +177,21 @@ class Renewal:
 
         async def stop() -> None:
             scope.cancel()
-            self.is_lost |= anyio.current_time() > self.deadline_s
+            self._is_lost |= anyio.current_time() > self.deadline_s
 
         def run(step: Callable[[], Coroutine[Any, Any, None]]) -> None:
             try:
                 self._link.block_on(step())
             except Exception:  # the client was closed
-                self.is_lost = True
+                self._is_lost = True
 
         scope = self._link.block_on(new_scope())
         thread = threading.Thread(target=run, args=(keep,), name="replog lease", daemon=True)
         thread.start()
+        self._is_in_background = True
         try:
             yield
         finally:
             run(stop)
             thread.join()
+            self._is_in_background = False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -18,8 +19,8 @@ def method_of(target: Any) -> Method:
         TypeError: ``target`` is not a command or query of a service.
     """
     method: Method | None = getattr(target, METHOD_ATTRIBUTE, None)
-    if of_part := getattr(getattr(target, "__self__", None), "_replog_methods", None):
-        method = of_part.get(getattr(target, "__func__", None))
+    if type(target) is MethodType and (of_part := getattr(target.__self__, "_replog_methods", None)):
+        method = of_part.get(target.__func__)
     if method is None:
         raise TypeError(
             f"{getattr(target, '__qualname__', repr(target)):.100} is not a command or query of a service; pass a "

@@ -94,6 +94,7 @@ class Request(msgspec.Struct, array_like=True, gc=False):
     arguments: dict[str, Any]
 
 
+_encode_request: Final = msgspec.msgpack.Encoder().encode
 _decode_request: Final = msgspec.msgpack.Decoder(Request).decode
 
 
@@ -169,7 +170,7 @@ class Method:
 
     def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
         """Validate the arguments of a call and return the request."""
-        return pack((self.name, self.unstructure(self._bind(args, kwargs))))
+        return _encode_request((self.name, self.unstructure(self._bind(args, kwargs))))
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost

@@ -22,7 +22,7 @@ from replog.state_machine import KEY_BYTES_MAX
 
 from . import keys
 from .annotations import Resolver
-from .context import Frame, current_frame
+from .context import Frame, current_frame, running
 from .shapes import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
 
 K = TypeVar("K")
@@ -173,11 +173,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     def _encode_row(self, row: Any, version: int) -> bytes:
         shape = self._codec.row
         try:
-            for migration in self._migrations and reversed(self._migrations):
+            for migration in reversed(self._migrations):
                 if migration.to > version and migration.down is not None:
                     shape.unstructure(row)
                     row, shape = migration.down(row), self._codec.old_rows[migration.to]
-            return pack((version, row if type(row) is shape.plain_class else shape.unstructure(row)))
+            return pack((version, shape.unstructure(row)))
         except Mismatch as error:
             raise error.of(f"{self.name}[...]") from None
 
@@ -226,13 +226,20 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return len(stored_key) <= KEY_BYTES_MAX and current_frame("a table").state.get(stored_key) is not None
 
     def __setitem__(self, key: K, row: V) -> None:
-        stored_key, frame = self._stored_key(key), current_frame("a table")
+        codec, frame = self._codec, running.get(None) or current_frame("a table")
+        is_plain = type(key) is codec.key.plain_class  # this is the hot path, so the simple cases make no calls
+        stored_key = self._prefix + keys.encode(key) if is_plain else self._stored_key(key)
         if len(stored_key) > KEY_BYTES_MAX:
             raise ValueError(
                 f"a key of the table {self.name} must encode to at most {KEY_BYTES_MAX - len(self._prefix)} bytes, not "
                 f"{len(stored_key) - len(self._prefix):,}; store long values in the row"
             )
-        self._write(frame, stored_key, self._encode_row(row, frame.version))
+        is_plain = type(row) is codec.row.plain_class and not codec.old_rows
+        data = pack((frame.version, row)) if is_plain else self._encode_row(row, frame.version)
+        if frame.time_ms is not None and not frame.loans and self.name in frame.layout.unindexed:
+            frame.state.put(stored_key, data)
+        else:
+            self._write(frame, stored_key, data)
 
     def __delitem__(self, key: K) -> None:
         if key not in self:

@@ -99,15 +99,20 @@ class Host:
             self.world.post(self.node, effects.send_after_write)
             self.replica.on_written(effects.ticket)
 
+    def read(self) -> None:
+        """Start a linearizable read, as the leader or as a follower."""
+        self.world.reads += 1
+        start_read = self.replica.read if self.replica.is_leading else self.replica.read_on_follower
+        if start_read(self.world.reads) is None:
+            self.asked[self.world.reads] = Slot(len(self.world.chosen))
+
     def ask(self) -> None:
         """Commands, reads, and now and then other members."""
         chance, replica = self.world.random.random, self.replica
         if chance() < 0.15:
             replica.submit(b"x")
         if chance() < 0.3:
-            self.world.reads += 1
-            if replica.read(self.world.reads) is None:
-                self.asked[self.world.reads] = Slot(len(self.world.chosen))
+            self.read()
         if chance() < 0.02:
             members = list(replica.membership.members)
             self.world.random.shuffle(members)
@@ -185,6 +190,8 @@ class World:
             host.sync(self.random.randint(1, len(host.writes)))
         if host.replica.is_leading:
             host.ask()
+        elif self.random.random() < 0.1:
+            host.read()
         host.take()
         if self.random.random() < 0.002:
             host.down_until_s = self.now_s + self.random.uniform(0.01, 0.8)

@@ -186,3 +186,9 @@ async def typed_calls(view: replog.ClientView) -> type[replog.ConfigError]:
 def step(state: replog.TimerState, migration: replog.Migration) -> type[replog.ConfigError]:
     state.schedule(b"next", migration.time_ms, migration.cursor)
     return replog.UnsupportedVersion
+
+
+async def upgrade(client: replog.Client) -> None:
+    assert_type(await client.upgrade_status(), replog.UpgradeStatus)
+    assert_type(await client.finalize_upgrade(), replog.UpgradeResult)
+    assert_type((await client.activate_version(2, timeout=60.0)).is_migrating, bool)

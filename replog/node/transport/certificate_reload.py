@@ -17,6 +17,7 @@ import trio
 
 from replog.errors import ConfigError
 from replog.net.link import Link
+from replog.net.tls.chain import Chain
 from replog.net.tls.credentials import Credentials
 from replog.node.event_log import EventLog
 from replog.paxos.ballot import NodeId
@@ -25,10 +26,16 @@ from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter
 
 FILES_LOOK_S: Final = 30.0
+_LOOKS_PER_LIFETIME: Final = 30
 _RELINK_S: Final = 5.0
 """How long to wait for one peer to reconnect before resetting the next peer's connection."""
 _CLIENT_PAUSE_S: Final = 0.005
 _DAY_S: Final = 86_400
+
+
+def reload_interval_s(chain: Chain) -> float:
+    """Return how often to check the files. A certificate that lives for minutes may be renewed with seconds left."""
+    return min(FILES_LOOK_S, max(1.0, chain.links[0].lifetime.total_seconds() / _LOOKS_PER_LIFETIME))
 
 
 class Links(Protocol):
@@ -72,7 +79,7 @@ class CertificateReloader:
             self._log.warning("key_not_private", reason=warning)
         while True:
             self._warn(self._credentials)
-            with trio.move_on_after(FILES_LOOK_S):
+            with trio.move_on_after(reload_interval_s(self._credentials.chain)):
                 await self._is_wanted.wait()
             self._is_wanted = trio.Event()
             await self._reload(self._credentials)

@@ -7,16 +7,21 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import attrs
 import pytest
+import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from trio.testing import MockClock
 
 from replog.errors import ConfigError
 from replog.net.tls.credentials import Credentials, TlsOptions
+from replog.node.transport.certificate_reload import CertificateReloader, reload_interval_s
+from replog.pki.ca_directory import holders
 from replog.wire.principal import Principal
 from tests.certificates import BOTH, CLIENTS_ONLY, DAY
 from tests.unit.cli.conftest import Replog, replog
@@ -154,6 +159,27 @@ def test_a_short_lived_certificate_is_overdue_in_its_last_quarter(
     install(tmp_path, [issue(NODE, ROOT, hours_left * HOUR, age=(24 - hours_left) * HOUR)])
     assert replog("cert", "check", tmp_path).code == code
     assert replog("cert", "check", tmp_path, "--days", 1).code == 2
+
+
+@pytest.mark.parametrize(("lifetime", "interval_s"), [(timedelta(minutes=5), 10.0), (DAY, 30.0)])
+def test_files_are_checked_often_enough_for_their_lifetime(
+    tmp_path: Path, lifetime: timedelta, interval_s: float
+) -> None:
+    install(tmp_path, [issue(NODE, ROOT, lifetime, age=timedelta(0))])
+    (holder,) = holders(tmp_path)
+    assert reload_interval_s(holder.chain) == interval_s
+
+
+@pytest.mark.parametrize(("leaf_left", "warnings"), [(DAY, 0), (90 * DAY, 1)])
+async def test_a_node_warns_of_an_intermediate_that_cuts_its_certificate_short(
+    tmp_path: Path, leaf_left: timedelta, warnings: int, autojump_clock: MockClock
+) -> None:
+    middle = issue("middle", ROOT, 2 * DAY)
+    credentials = Credentials(install(tmp_path, [issue(NODE, middle, leaf_left), middle]), is_of_node=True)
+    log = Mock()
+    with trio.move_on_after(100):
+        await CertificateReloader(Mock(trust=Mock(credentials=credentials)), log).run()
+    assert [call.args[0] for call in log.warning.call_args_list] == ["certificate_expires"] * warnings
 
 
 def test_cert_check_goes_by_the_intermediate(replog: Replog, tmp_path: Path) -> None:

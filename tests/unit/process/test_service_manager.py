@@ -6,8 +6,8 @@ import os
 import socket
 from contextlib import closing, suppress
 
-import pytest
 import trio
+from trio.testing import MockClock
 
 from replog.process.service_manager import ServiceManager
 
@@ -31,18 +31,15 @@ async def reports(*, is_alive: bool = True, **variables: str) -> list[str]:
 STARTED = ["READY=1", "STATUS=two lines"]
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_the_watchdog_is_fed_only_while_the_process_is_alive() -> None:
+async def test_the_watchdog_is_fed_only_while_the_process_is_alive(autojump_clock: MockClock) -> None:
     assert await reports(WATCHDOG_USEC="4000000") == [*STARTED, *["WATCHDOG=1"] * 3]
     assert await reports(WATCHDOG_USEC="4000000", is_alive=False) == STARTED
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_watchdog_that_is_absent_invalid_or_for_another_process_is_not_fed() -> None:
+async def test_a_watchdog_that_is_absent_invalid_or_for_another_process_is_not_fed(autojump_clock: MockClock) -> None:
     assert await reports() == await reports(WATCHDOG_USEC="soon") == STARTED
     assert await reports(WATCHDOG_USEC="4000000", WATCHDOG_PID=str(os.getpid() + 1)) == STARTED
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_missing_socket_does_not_stop_the_process() -> None:
+async def test_a_missing_socket_does_not_stop_the_process(autojump_clock: MockClock) -> None:
     assert await reports(NOTIFY_SOCKET="/nonexistent/notify") == []

@@ -13,7 +13,7 @@ from packaging.utils import canonicalize_name
 from .imports import ROOT, files, imported_modules
 from .lowest.requirements import ALL_EXTRAS, CORE, EXTRAS, GROUPS, lowest_pin
 
-OWN = {"replog", "shop_sm", "bench", "tests"}
+OWN = {"replog", "shop_sm", "bench", "examples", "tests"}
 ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
 
 

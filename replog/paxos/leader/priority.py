@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from replog.paxos.ballot import Ballot, NodeId, Slot
+from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.peers import Peer, Peers
 
@@ -32,7 +32,7 @@ class PreferredLeader:
         self._options = options
         self._peers = peers
         self._election = election
-        self._ballot: Ballot | None = None
+        self._ballot = BALLOT_ZERO
         self._ready_rounds: dict[NodeId, int] = {}
         """For each preferred voter, the number of consecutive rounds in which it was ready to lead."""
         self._positions: deque[Slot] = deque(maxlen=options.election_rounds + 1)
@@ -66,5 +66,7 @@ class PreferredLeader:
         if reply is None or reply.priority <= election.priority:
             return 0
         is_healthy = election.is_able(peer.node) and not reply.is_slow and peer.node not in election.astray
-        is_up_to_date = reply.promise == self._ballot and reply.applied_through >= self._positions[0]
+        # A node that returns to an idle cluster gets no Accept, so its promise can be below the leader's ballot.
+        is_following = reply.is_led and reply.promise <= self._ballot
+        is_up_to_date = is_following and reply.applied_through >= self._positions[0]
         return reply.priority if election.is_reachable(peer.node) and is_healthy and is_up_to_date else 0

@@ -426,8 +426,11 @@ class _Runner:
                 self._started.set_result(None)
                 await self._leave.wait()
         finally:
-            with self._lock:  # The block also ends by itself, if an embedded replica fails.
-                self._is_closed = True
+            # The block also ends by itself, if an embedded replica fails. After ``leave``, avoid the lock: a signal
+            # handler that raised may have left it held by the thread that now waits for this one.
+            if not self._is_closed:
+                with self._lock:
+                    self._is_closed = True
             await asyncio.sleep(0)  # Let the calls start that were accepted before.
             calls = asyncio.all_tasks() - {asyncio.current_task()}
             if calls:  # Closing the client has already failed these calls.

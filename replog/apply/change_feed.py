@@ -29,7 +29,7 @@ DIGEST_BYTES: Final = 8
 """The length of the digest in a ``Position``."""
 SLOT_BYTES_MAX: Final = 32 * 2**20
 """The most bytes of writes in a slot that can be retained. A slot is delivered whole, so it must fit in a frame."""
-READ_BYTES: Final = 2**20
+HISTORY_READ_BYTES: Final = 2**20
 """One read of the history ends with the slot that brings it to this size."""
 WRITE_OVERHEAD_BYTES: Final = 32
 """The size that a write or a row counts in addition to its key and value."""
@@ -138,7 +138,7 @@ class ChangeFeed:
             return None
         writes: list[Write] = []
         read_bytes = 0
-        while slot < through and read_bytes < READ_BYTES:
+        while slot < through and read_bytes < HISTORY_READ_BYTES:
             slot = Slot(slot + 1)
             encoded = self._slots[slot][1]
             writes += _decode(encoded)

@@ -22,7 +22,7 @@ from .io_loop import IoLoop
 K_co = TypeVar("K_co", covariant=True)
 V_co = TypeVar("V_co", covariant=True)
 
-START: Final = "start"
+SNAPSHOT_CURSOR: Final = "start"
 """The cursor that resumes with a new snapshot."""
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9a-f]{16})-([0-9a-f]{8})")
 """A slot, the state's digest after it, and the checksum of the watched prefix."""
@@ -70,13 +70,18 @@ class Watchable(Protocol[K_co, V_co]):
         ...
 
     def decode_change(self, key: bytes, value: bytes | None) -> tuple[K_co, V_co | None]:
-        """Decode a stored key, which includes the prefix, and its value, which is None for a deletion."""
+        """Decode a changed row.
+
+        Args:
+            key: The stored key, including the prefix.
+            value: The stored value, or None for a deletion.
+        """
         ...
 
 
 def encode_cursor(prefix: bytes, slot: int, digest: bytes) -> str:
     """Return the cursor of a position in the changes under ``prefix``."""
-    return f"{slot}-{digest.hex()}-{crc32c(prefix):08x}" if digest else START
+    return f"{slot}-{digest.hex()}-{crc32c(prefix):08x}" if digest else SNAPSHOT_CURSOR
 
 
 def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
@@ -88,7 +93,7 @@ def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
     """
     if not isinstance(cursor, str | None):
         raise TypeError(f"after must be the cursor of a batch, which is a str, not {type(cursor).__name__}")
-    if not cursor or cursor == START:
+    if not cursor or cursor == SNAPSHOT_CURSOR:
         return 0, b""
     found = _CURSOR.fullmatch(cursor)
     if found is None:

@@ -34,8 +34,8 @@ INNER_LAYERS = {
     "replog.paxos": (("shared",), ("replication", "catch_up"), ("leader",), ("reconfiguration",), ("replica",)),
     "replog.storage": (("files",), ("lmdb",), ("log", "state"), ("datadir",)),
     "replog.node": (
-        ("interface", "event_log"), ("settings", "clients"), ("state_jobs", "transport"), ("driver",), ("runtime",),
-        ("monitoring",), ("recording",), ("assembly",), ("server",),
+        ("interface", "event_log"), ("settings",), ("clients",), ("state_jobs", "transport"), ("driver",),
+        ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
     ),
     "replog.client": (
         ("call", "options"), ("waiters",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
@@ -62,6 +62,7 @@ EXCEPTIONS = {
     "bench/load/flood.py": "sends frames that no client of the library would send",
     "bench/micro/codec.py": "measures each step of encoding and decoding a command",
     "bench/micro/storage.py": "measures the stores without the rest of a node",
+    "bench/scenarios/timers.py": "measures timers in the applier without the rest of a node",
 }
 """Files outside the library that import its internal modules, with the reason."""
 

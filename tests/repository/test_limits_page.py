@@ -18,7 +18,7 @@ from replog.apply.limits import (
 )
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.clients.queries import ANSWER_BYTES_MAX
-from replog.node.clients.watchers import SNAPSHOTS_MAX
+from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX
 from replog.node.monitoring.slow_turns import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
@@ -82,7 +82,7 @@ def limit_of(what: str) -> str:
             "Time to read a watch's snapshot",
             f"`[node] watch_snapshot_timeout_s`, {CONFIG.node.watch_snapshot_timeout_s:g} s",
         ),
-        ("Open snapshots of more than one page", f"{SNAPSHOTS_MAX}"),
+        ("Open snapshots of more than one page", f"{WATCH_SNAPSHOTS_MAX}"),
         ("Pending timers", f"{TIMERS_MAX:,}"),
         ("A timer's name", f"1 to {TIMER_NAME_BYTES_MAX} bytes"),
         ("A timer's payload", f"{TIMER_PAYLOAD_BYTES_MAX:,} bytes"),

@@ -35,7 +35,7 @@ from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, Watc
 from .position import NodePosition
 from .refusals import REASONS
 
-SNAPSHOTS_MAX: Final = 32
+WATCH_SNAPSHOTS_MAX: Final = 32
 """The most snapshots of more than one page that are open at a time. Each holds an LMDB reader. Further ones wait."""
 TURN_BYTES: Final = 4 * 2**20
 """No further batch is produced in a turn that has produced this many bytes."""
@@ -44,7 +44,7 @@ PAUSE_MAX_S: Final = 0.05
 _PAUSE_PER_BATCH_S: Final = 0.001
 _PAUSE_PER_ITEM_S: Final = 0.000_002
 """The pause for each write that a round reads or sends, and for each watcher that it examines."""
-PROGRESS_INTERVAL_S: Final = 0.5
+WATCH_PROGRESS_S: Final = 0.5
 """How often watchers without changes are told their position. With very many watchers the interval is longer."""
 
 
@@ -134,7 +134,7 @@ class Watchers:
     def sizes(self) -> list[Size]:
         return [
             Size("watchers", self.count, self._options.watchers_max),
-            Size("watch snapshots", len(self._snapshot_deadlines), SNAPSHOTS_MAX),
+            Size("watch snapshots", len(self._snapshot_deadlines), WATCH_SNAPSHOTS_MAX),
         ]
 
     @property
@@ -353,7 +353,7 @@ class Watchers:
         if now_s < self._progress_at_s:
             self.deadline_s = min(self.deadline_s, self._progress_at_s)
             return
-        self._progress_at_s = now_s + max(PROGRESS_INTERVAL_S, self.count * _PAUSE_PER_BATCH_S)
+        self._progress_at_s = now_s + max(WATCH_PROGRESS_S, self.count * _PAUSE_PER_BATCH_S)
         self._is_progress_unreported = False
         for watcher in self._in_phase[_Phase.CHANGES_WANTED]:
             if watcher.reported_slot < watcher.position.slot and not watcher.link.unsent_bytes:
@@ -397,7 +397,7 @@ class Watchers:
         )
         if page is None:
             is_new, watcher.is_large = not watcher.is_large, True
-            if len(self._snapshot_deadlines) >= SNAPSHOTS_MAX:
+            if len(self._snapshot_deadlines) >= WATCH_SNAPSHOTS_MAX:
                 if is_new:  # the wait is bounded by the others' deadlines, so the client must not time out
                     self._send(watcher.link, WatchProgress(watcher.watch, BEFORE_LOG, b""), 0)
                 return None

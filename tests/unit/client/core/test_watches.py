@@ -13,7 +13,7 @@ from replog.client.core.keepalive import Verdict
 from replog.client.core.protocol import ClientProtocol
 from replog.client.core.watches import QUIET_S_MAX, SNAPSHOT_ATTEMPTS_MAX, WatchState
 from replog.client.options import ClientOptions
-from replog.client.watch import START, decode_cursor, encode_cursor
+from replog.client.watch import SNAPSHOT_CURSOR, decode_cursor, encode_cursor
 from replog.errors import ClusterReplaced, NotAllowed, Refused, Unavailable
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import (
@@ -163,7 +163,9 @@ def test_an_old_node_gets_no_watch_message_and_fails_the_watch_only_if_it_leads(
 def test_a_cursor_names_its_position_and_its_prefix() -> None:
     cursor = encode_cursor(b"p", 10**12, DIGEST)
     assert decode_cursor(b"p", cursor) == (10**12, DIGEST)
-    assert {decode_cursor(b"p", start) for start in (None, "", START, encode_cursor(b"p", 5, b""))} == {(0, b"")}
+    assert {decode_cursor(b"p", start) for start in (None, "", SNAPSHOT_CURSOR, encode_cursor(b"p", 5, b""))} == {
+        (0, b"")
+    }
     for wrong in (cursor + "\n", cursor[:-1], "9" * 30 + cursor, encode_cursor(b"q", 1, DIGEST)):
         with pytest.raises(ValueError, match="cursor"):
             decode_cursor(b"p", wrong)

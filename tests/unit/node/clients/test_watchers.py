@@ -110,7 +110,7 @@ def test_the_pages_of_a_snapshot_show_one_moment() -> None:
 
 
 def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watchers, "SNAPSHOTS_MAX", 1)
+    monkeypatch.setattr(watchers, "WATCH_SNAPSHOTS_MAX", 1)
     stage = Stage(watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
     stage.write(script(("a", "x"), ("b", "x")))
     assert stage.ask(WatchStart(1, b"")).is_reset
@@ -151,7 +151,7 @@ def test_a_quiet_watch_is_told_its_progress_and_resumes_from_it() -> None:
     for _ in range(10):
         stage.write(script(("busy", "x" * 100)))
         stage.wait(0.01)
-    stage.wait(watchers.PROGRESS_INTERVAL_S)
+    stage.wait(watchers.WATCH_PROGRESS_S)
     progress = stage.take(1)
     assert progress.slot == stage.leader.driver.applied_through
     stage.fail_over()

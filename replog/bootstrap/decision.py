@@ -184,12 +184,8 @@ def _found(placement: Placement, own: Candidate, answers: Mapping[str, Answer], 
         for number, label in enumerate(labels, 1)
     )
     proposal = Membership(1, tuple(member.node for member in members), described=members)
-    if undecided := [label for label in labels if candidates[label].proposal != proposal]:  # B1
-        return Wait(
-            f"every founder is empty; waiting for {', '.join(undecided)} to agree to found the cluster (all founders "
-            "need the same founders setting)",
-            proposal,
-        )
+    if any(candidate.proposal != proposal for candidate in candidates.values()):  # B1
+        return Wait("every founder is empty; waiting until all agree, which needs the same founders setting", proposal)
     return Format(members[labels.index(placement.label)].node, proposal)
 
 

@@ -27,9 +27,7 @@ class EmbeddedReplica(Client):
 
     def __init__(self, node: Node, client: Client, *, bridge: Bridge | None = None) -> None:
         """Combine a running node with a running client. Only trio programs may omit ``bridge``."""
-        self.__dict__ = (
-            client.__dict__
-        )  # Share the client's state, so that inherited methods cost nothing extra.
+        self.__dict__ = client.__dict__  # Share the client's state, so that inherited methods cost nothing extra.
         self._bridge = bridge = bridge or Bridge(node, current_call_soon(), lambda _error: None)
         self._node = node
         self._local_reads = LocalReads(bridge, self._loop)

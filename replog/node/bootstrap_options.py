@@ -66,7 +66,7 @@ class BootstrapOptions:
     """Whether this node may found a cluster. With false, a cluster that lost every volume stays down instead of
     starting over empty.
     """
-    founding_delay_s: float = attrs.field(default=5.0, validator=[attrs.validators.ge(0.0)])
+    founding_delay_s: float = attrs.field(default=5.0, validator=attrs.validators.ge(0.0))
     """How long an empty founder listens for surviving members, which are not founders, before it agrees to found."""
 
     def __attrs_post_init__(self) -> None:

@@ -12,7 +12,6 @@ label of a member whose directory was formatted without one is the first compone
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -20,13 +19,13 @@ from .membership import Member, Membership
 
 RANDOM_BYTES: Final = 6
 _MARKER: Final = b"\x1a\xbe"
-_LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
-_NODE_ID: Final = re.compile(r"n?[0-9]+")
+LABEL_CHARACTERS_MAX: Final = 63
 
 
 def is_label(text: str) -> bool:
     """Return whether ``text`` is a valid label. A node id such as ``n1`` is not."""
-    return bool(_LABEL.fullmatch(text)) and not _NODE_ID.fullmatch(text)
+    is_word = text.isascii() and text[:1].isalnum() and text.replace("-", "").replace("_", "").isalnum()
+    return is_word and len(text) <= LABEL_CHARACTERS_MAX and not text.removeprefix("n").isdigit()
 
 
 def check_label(text: str) -> str:

@@ -20,7 +20,12 @@ if TYPE_CHECKING:
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]
 ConfigFile = Annotated[
-    Path, Parameter(name="--config", env_var="REPLOG_CONFIG", help="The replica.toml of any node of the lost cluster.")
+    Path | None,
+    Parameter(
+        name="--config",
+        env_var="REPLOG_CONFIG",
+        help="The replica.toml of any node of the lost cluster. Without it, only the REPLOG_... variables count.",
+    ),
 ]
 ArchiveFolder = Annotated[
     Path | None,
@@ -66,7 +71,13 @@ def survey(
 
 @cleaning_up_on_termination()
 def apply(
-    plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
+    plan: PlanFile,
+    directory: Path,
+    /,
+    *,
+    config: ConfigFile = None,
+    archive: ArchiveFolder = None,
+    json: AsJson = False,
 ) -> None:
     """Create the data directory of a new single-node cluster from a recovery plan.
 
@@ -102,14 +113,21 @@ def apply(
         print_replayed(replayed)
         print_text(f"cluster      {identity.cluster.hex()}, a new one: nodes and clients of the old one are refused")
         compared = ("--archive", archive) if archive else ()
-        command = typed("replog", "recover", "verify", plan, directory, "--config", config, *compared)
+        configured = ("--config", config) if config else ()
+        command = typed("replog", "recover", "verify", plan, directory, *configured, *compared)
         note(("next:", "bold"), f"  {command}")
         note(("then:", "bold"), f"  set data_dir to {directory}, start {name}, and let the others join (`replog join`)")
 
 
 @cleaning_up_on_termination()
 def verify(
-    plan: PlanFile, directory: Path, /, *, config: ConfigFile, archive: ArchiveFolder = None, json: AsJson = False
+    plan: PlanFile,
+    directory: Path,
+    /,
+    *,
+    config: ConfigFile = None,
+    archive: ArchiveFolder = None,
+    json: AsJson = False,
 ) -> None:
     """Check a recovered directory by repeating the plan in a temporary directory and comparing the results.
 
@@ -137,14 +155,16 @@ def verify(
         )
 
 
-def _machine(config: Path) -> dict[str, Any]:
+def _machine(config: Path | None) -> dict[str, Any]:
     """Load the state machine factory and the session settings that replaying the log requires."""
-    from replog.config import load_config
+    from replog.config import load_with_origins
 
-    loaded = load_config(config)
+    loaded, _ = load_with_origins(config)
     make_machine = machine_maker(loaded.state_machine)
     if make_machine is None:
-        raise ConfigError(f"{config} names no state_machine; set it, because recovery must replay the log.")
+        raise ConfigError(
+            f"{config or 'the environment'} names no state_machine; set it, because recovery must replay the log."
+        )
     return {"make_machine": make_machine, "sessions": loaded.sessions}
 
 

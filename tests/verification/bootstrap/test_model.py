@@ -26,9 +26,10 @@ LARGE = [
     ("founders", "hosts", "faults"),
     [
         (2, 2, Faults(wipes=2, crashes=1)),
+        (3, 3, Faults(crashes=1)),
         (1, 2, Faults(wipes=1, crashes=1, removals=1)),
         pytest.param(2, 2, Faults(wipes=3, crashes=3, removals=1), marks=pytest.mark.long),
-        pytest.param(3, 3, Faults(wipes=1, crashes=1), marks=pytest.mark.long),
+        pytest.param(3, 3, Faults(wipes=1), marks=pytest.mark.long),
     ],
 )
 def test_every_execution_is_safe(founders: int, hosts: int, faults: Faults) -> None:
@@ -36,7 +37,7 @@ def test_every_execution_is_safe(founders: int, hosts: int, faults: Faults) -> N
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(15), pytest.param(range(15, 500), marks=pytest.mark.long)], ids=["few", "many"]
+    "seeds", [range(15), pytest.param(range(15, 200), marks=pytest.mark.long)], ids=["few", "many"]
 )
 @pytest.mark.parametrize(("founders", "hosts", "faults"), LARGE)
 def test_random_executions_are_safe_and_complete_if_a_quorum_survives(

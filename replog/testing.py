@@ -202,7 +202,9 @@ class Sandbox(BlockingCalls):
         for session, offset in self._observed.failures:
             if session == 0 and (error := self._failure(session, offset)) is not None:
                 self.timer_failures.append(error)
-                logging.getLogger(__name__).error("a timer failed, and its writes were undone", exc_info=error)
+                logging.getLogger(__name__).log(
+                    logging.ERROR, "a timer failed, and its writes were undone", exc_info=error
+                )
         return outcomes
 
     def _failure(self, session: int, offset: int) -> BaseException | None:

@@ -16,7 +16,7 @@ from replog.service.table import Selection, Table
 
 from .leases import check_positive
 
-V = TypeVar("V", default=Any)
+ValueT = TypeVar("ValueT", default=Any)
 
 SCAN_ROWS_MAX: Final = 10_000
 
@@ -26,7 +26,7 @@ class RevisionMismatch(Rejected):
 
 
 @attrs.frozen
-class Entry(Generic[V]):
+class Entry(Generic[ValueT]):
     """A value in a ``KV``.
 
     Attributes:
@@ -35,33 +35,33 @@ class Entry(Generic[V]):
         expires: When the key is deleted, in log time, or None.
     """
 
-    value: V
+    value: ValueT
     revision: int
     expires: datetime | None = None
 
 
-class KV(Part, Generic[V]):
+class KV(Part, Generic[ValueT]):
     """A key-value store with string keys. ``KV[V]()`` declares the type of the values; ``KV()`` takes built-in ones.
 
     ``client.watch(App.kv)`` reports the changes of all keys, and ``client.watch(App.kv.under(prefix))`` of some.
     """
 
-    _entries = Table[str, Entry[V]](name="entries")
+    _entries = Table[str, Entry[ValueT]](name="entries")
     _revision = Table[None, int](name="revision")
 
     @query
-    def get(self, key: str) -> V | None:
+    def get(self, key: str) -> ValueT | None:
         """Return the value of a key, or None."""
         entry = self._entries.get(key)
         return None if entry is None else entry.value
 
     @query
-    def entry(self, key: str) -> Entry[V] | None:
+    def entry(self, key: str) -> Entry[ValueT] | None:
         """Return the value of a key with its revision and expiry, or None."""
         return self._entries.get(key)
 
     @query
-    def scan(self, prefix: str = "", after: str | None = None, limit: int = 1000) -> dict[str, V]:
+    def scan(self, prefix: str = "", after: str | None = None, limit: int = 1000) -> dict[str, ValueT]:
         """Return keys with their values, in key order.
 
         Args:
@@ -75,7 +75,7 @@ class KV(Part, Generic[V]):
         return {key: entry.value for key, entry in islice(rows, limit)}
 
     @command
-    def put(self, key: str, value: V, ttl: timedelta | None = None, expect: int | None = None) -> int:
+    def put(self, key: str, value: ValueT, ttl: timedelta | None = None, expect: int | None = None) -> int:
         """Set a key, and return its new revision.
 
         Args:
@@ -97,7 +97,7 @@ class KV(Part, Generic[V]):
         return revision
 
     @command
-    def compare_and_set(self, key: str, expected: V | None, value: V, ttl: timedelta | None = None) -> bool:
+    def compare_and_set(self, key: str, expected: ValueT | None, value: ValueT, ttl: timedelta | None = None) -> bool:
         """Set a key if its value equals ``expected``, where None means missing. Return whether it was set."""
         if self.get(key) != expected:
             return False
@@ -136,11 +136,11 @@ class KV(Part, Generic[V]):
         """The prefix of the store's keys in the state, for ``watch``."""
         return self._entries.watch_prefix
 
-    def decode_change(self, key: bytes, value: bytes | None) -> tuple[str, V | None]:
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[str, ValueT | None]:
         """Decode a stored key and its value, for ``watch``."""
         name, entry = self._entries.decode_change(key, value)
         return name, None if entry is None else entry.value
 
-    def under(self, prefix: str) -> Selection[str, V]:
+    def under(self, prefix: str) -> Selection[str, ValueT]:
         """Select the keys that start with ``prefix``, for ``watch``."""
         return Selection(self._entries.under(prefix).watch_prefix, self.decode_change)

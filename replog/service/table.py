@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 ORDERED_BYTES_MAX: Final = 180
 """An index orders values, and the keys of rows with equal values, by this many bytes of their encoding."""
-NAME_BYTES_MAX: Final = 100
+PREFIX_BYTES_MAX: Final = 100
 """The longest prefix of a table or index, which leaves room for a shortened value and key."""
 
 
@@ -401,8 +401,8 @@ def check_loans(frame: Frame) -> None:
 
 
 def stored_prefix(text: str) -> bytes:
-    if len(prefix := text.encode()) > NAME_BYTES_MAX:
-        raise ValueError(f"the name {text[:-1]} must be shorter than {NAME_BYTES_MAX} bytes")
+    if len(prefix := text.encode()) > PREFIX_BYTES_MAX:
+        raise ValueError(f"the name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
     return prefix
 
 

@@ -19,7 +19,7 @@ from replog.service.methods import Method
 from replog.service.service import Service
 from replog.service.shapes import Shape, pack
 
-START: Final = datetime(2025, 12, 1, tzinfo=UTC)
+SIMULATION_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
 """The log time at which a simulation starts."""
 _POOLS: Final[Mapping[type, tuple[Sequence[Any], Sequence[Any]]]] = {
     type(None): ([None], [None]),
@@ -31,7 +31,10 @@ _POOLS: Final[Mapping[type, tuple[Sequence[Any], Sequence[Any]]]] = {
     bytes: ([b"a", b"b", b"c"], [b"", b"\x00", b"\xff"]),
     UUID: ([UUID(int=number) for number in (1, 2, 3)], [UUID(int=0)]),
     timedelta: ([timedelta(seconds=seconds) for seconds in (0.2, 0.5, 2)], [timedelta(hours=1)]),
-    datetime: ([START + timedelta(seconds=seconds) for seconds in (1, 3, 10)], [START - timedelta(days=1)]),
+    datetime: (
+        [SIMULATION_START + timedelta(seconds=seconds) for seconds in (1, 3, 10)],
+        [SIMULATION_START - timedelta(days=1)],
+    ),
     date: ([date(2025, 12, day) for day in (1, 2, 3)], [date(2000, 2, 29)]),
     time: ([time(9), time(17, 30)], [time(0)]),
 }

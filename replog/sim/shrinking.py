@@ -27,7 +27,7 @@ from replog.state_machine import Command, Migration, StateMachine, StateView, ve
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers.violations import Violation
-from .service_workload import START
+from .service_workload import SIMULATION_START
 from .workload import Workload
 
 RESTART: Final = "restart"
@@ -66,7 +66,7 @@ def check_service(
     new_service = cast("Callable[[], Service]", workload.machine)
     replay = _Replay(new_service(), options, log)
     shrinker = _Shrinker(
-        new_service, datetime.fromtimestamp(replay.start_ms // 1000, UTC) if replay.start_ms else START
+        new_service, datetime.fromtimestamp(replay.start_ms // 1000, UTC) if replay.start_ms else SIMULATION_START
     )
     violation = Violation("state machine", replay.violation) if replay.violation else found
     if violation is not None:

@@ -59,8 +59,7 @@ def sim(
         replicas: The initial number of voters. By default, each seed picks 1, 3 or 5.
         state_machine: The state machine to run. Defaults to a register that keeps its whole history.
         deploy: A new version of the state machine. Every seed deploys it and rolls it back during the faults, and
-        checks
-            that no reply is taken back.
+            checks that no reply is taken back.
         steps: The number of simulated events per seed before fault injection stops.
         membership: Whether the membership changes during a run. By default, each seed decides.
         jobs: The number of processes. Defaults to the number of cores.

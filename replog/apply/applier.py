@@ -25,7 +25,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.messages import CommandResult, DigestChain
 from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
 from replog.process.logger import Logger
-from replog.state_machine import StateMachine
+from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
@@ -70,6 +70,7 @@ from .time_slice import Pace, never
 from .timer_runner import TimerRunner
 from .timers import Timers
 from .tracebacks import TracebackLog
+from .trial import SpaceEstimate, estimate_space
 from .version_gate import VersionGate
 from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
 
@@ -470,6 +471,21 @@ class Applier:
                 self._tracebacks.log_query(error)
             raise
 
+    def estimate_space(self, submission: Commands) -> SpaceEstimate:
+        """Run a submission's commands on trial, without effect, and return how they would change the state's size."""
+        self._refuse_after_failure()
+        if self.is_bare or self.refutation is not None:
+            return SpaceEstimate()
+        slot, time_ms, version = Slot(self.applied_through + 1), self.log_time_ms, self.versions.machine
+        commands = (
+            Command(payload, slot, offset, submission.session, time_ms, version)
+            for offset, payload in enumerate(submission.payloads)
+        )
+        estimate: SpaceEstimate = fixed_stack.in_place(
+            lambda: estimate_space(self._machine, self._store, self._timers, commands)
+        )
+        return estimate
+
     def violations(self) -> list[str]:
         """Run the state machine's invariant check, and return the violations that it reports."""
         return self._reads.read(lambda view: _sentences(self._machine.violations(view)))
@@ -530,6 +546,10 @@ class Applier:
 
     # --- flush ---
 
+    def archived_limit(self, through: Slot, compacted_through: Slot) -> Slot:
+        """Return the last slot, at most ``through``, that the archive no longer needs from this node's log."""
+        return self.safe.unneeded_through(through, compacted_through)
+
     def note_safe(self, safe: Safe) -> None:
         """Record that a backup was made or the log was archived. The record becomes durable with the next flush."""
         self.safe, self._has_unflushed_metadata = self.safe.joined(safe, self.applied_through), True  # forces a flush
@@ -571,6 +591,11 @@ class Applier:
             self._loop.unflushed_bytes = 0
             self._gate.on_flush_begun()
         return self._is_flushing
+
+    def merge_refused_flush(self) -> None:
+        """Take back the changes of a flush that found no space, so that ``begin_flush`` adds the newer ones to them."""
+        self._store.merge_refused_flush()
+        self._is_flushing = False
 
     def flush(self) -> None:
         """Write and fsync the frozen changes. May run on another thread, concurrently with applying and queries."""

@@ -81,6 +81,14 @@ class Safe(msgspec.Struct, array_like=True, frozen=True):
         """
         return self.archived_through if self.archived_through <= applied_through else BEFORE_LOG
 
+    def unneeded_through(self, through: Slot, compacted_through: Slot) -> Slot:
+        """Return the last slot, at most ``through``, that the archive does not need from a log.
+
+        An archive that is already behind the log's compaction point ``compacted_through`` cannot use that log.
+        """
+        is_following = self.archived_through and self.archived_through >= compacted_through
+        return min(through, self.archived_through) if is_following else through
+
     def joined(self, other: Safe, applied_through: Slot) -> Safe:
         """Return this record of the latest backup and log archive, updated with the later report ``other``.
 

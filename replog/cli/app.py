@@ -30,6 +30,7 @@ _COMMANDS = (
     (_WATCHING, "top", "cluster.top:top", "Show live throughput and latency per node."),
     (_BACKUP, "archive", "data.archive:archive", "Archive the log for point-in-time recovery."),
     (_BACKUP, "restore", "data.restore:restore", "Create a new cluster from a backup."),
+    (_STORAGE, "compact", "cluster.compact:compact", "Return the space of deleted data to the disk."),
     (_STORAGE, "inspect", "node.inspect:inspect", "Show a data directory's identity and contents."),
     (_STORAGE, "verify", "node.inspect:verify", "Check a data directory for corruption."),
     (_CHECKING, "sim", "node.sim:sim", "Run the deterministic fault simulator."),

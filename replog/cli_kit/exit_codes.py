@@ -34,7 +34,7 @@ NEXT_STEPS = {
     "Unavailable": "run `replog status` to see which nodes are up; it is safe to retry the command.",
     "Overloaded": "retry with fewer commands in flight; `replog status` shows which nodes are lagging.",
     "CommandTooLarge": "split the command, or raise command_bytes_max on every node.",
-    "StorageFull": "free disk space on the nodes that `replog status` reports as full; writes then resume.",
+    "StorageFull": "delete data, or free disk space on the nodes that `replog status` reports as full.",
     "OutcomeUnknown": "check whether the command was applied; a retry may apply it twice unless it has its own id.",
     "SessionExpired": "check whether the command was applied before retrying; a new session cannot detect a duplicate.",
     "MemberRemoved": "if the removal was a mistake, keep the data directory and run `replog rejoin DIR --address "

@@ -41,7 +41,6 @@ from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import Identity, formatting, open_directory
 from replog.storage.files.file_systems import file_system_warning
 from replog.storage.state.environment import remove_directory
-from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.wire.addresses import split_address
 from replog.wire.principal import identity_mismatch
 
@@ -217,7 +216,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         stack.callback(log_store.close)
         if is_misplaced(directory.state_path, log_store):
             remove_directory(directory.state_path)
-        state_store = LmdbStateStore.open(directory.state_path)
+        state_store = directory.open_state(config.log)
         stack.callback(state_store.close)
         copy_genesis_to_state(config.data_dir, state_store)
         with formatting(config.data_dir):

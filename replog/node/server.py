@@ -127,7 +127,8 @@ class Node:
             put=self.put,
             put_and_run_turn=self.put_and_run_turn,
             fail=self.fail,
-            is_state_full=self.is_full,
+            is_state_full=lambda: self.is_full() or self.driver.jobs.space.is_low,
+            state_reader=lambda: state_store.long_reader,
         )
         self.state_port = StatePort(state_store, self.put)
         self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put, self.put_and_run_turn)

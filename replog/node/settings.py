@@ -89,7 +89,8 @@ class NodeOptions:
     """With this many changed keys in memory, a flush starts immediately and applying pauses until it has started."""
     log_tail_slots: int = attrs.field(default=100_000, validator=ge(0))
     """The number of slots retained behind the durable state, so that a lagging peer can catch up without a snapshot.
-    More are retained while the log file has enough free pages, because the file never shrinks.
+    More are retained while the log file has enough free pages, because the file keeps its size until
+    ``replog compact``.
     """
     log_tail_bytes: int = attrs.field(default=1024 * MIB, validator=ge(1))
     """The size limit of the retained log. Above it the oldest slots are compacted, even within ``log_tail_slots``.

@@ -68,6 +68,7 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         is_slow: Whether the node's disk is too slow for it to replace a leader with a stalled disk.
         priority: The node's leader priority, or 0 while it does not reach a quorum.
         serves_read_index: Whether the node's release understands ``ReadIndexRequest``.
+        is_out_of_space: Whether the node's log has no space left, so that it cannot accept values.
     """
 
     round: Count
@@ -88,6 +89,7 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     is_slow: bool = False
     priority: Count = 0
     serves_read_index: bool = False
+    is_out_of_space: bool = False
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):

@@ -112,6 +112,7 @@ class Replica:
         self.local_state, self.peers = local_state, peers  # read-only outside this class
         self._acceptor = Acceptor(options, recovered, outbox, local_state, checksum)
         self._waiting = Batcher(options)
+        self._is_quorum_full = False
         self._proposer = Proposer(options, outbox, local_state, peers, self._waiting, checksum)
         self._learner = Learner(options, recovered, outbox, local_state, checksum)
         self._catch_up = CatchUp(options, outbox, local_state, peers, checksum, random)
@@ -208,6 +209,8 @@ class Replica:
                 self._on_heartbeat(self._peers[sender], message)
             case HeartbeatReply():
                 self._on_heartbeat_reply(self._peers[sender], message)
+                if message.is_out_of_space or self._is_quorum_full:
+                    self._update_space()
             case DigestRequest():
                 self._on_leader_message(self._peers[sender], message.ballot, message.chosen_through)
                 self.verification_listener(sender, message)
@@ -445,8 +448,20 @@ class Replica:
     def on_storage_full(self, is_full: bool) -> None:
         """Record whether the disk is nearly full. If it is, refuse new commands and try to transfer leadership."""
         self._fitness.is_full = is_full
-        self._waiting.is_full = is_full
+        self._update_space()
         self._leadership.transfer_if_unfit()
+
+    def on_log_exhausted(self, is_exhausted: bool) -> None:
+        """Record whether the log has used up its emergency reserve. Heartbeat replies tell the leader."""
+        self._fitness.is_out_of_space = is_exhausted
+
+    def _update_space(self) -> None:
+        """Refuse new commands if this node is nearly full, or if full disks leave no quorum that could accept them."""
+        replies = {peer.node: peer.reply for peer in self._peers.values() if peer.reply is not None}
+        writable = {self.node, *(node for node, reply in replies.items() if not reply.is_out_of_space)}
+        is_quorum = self.membership.is_quorum
+        self._is_quorum_full = not is_quorum(writable) and is_quorum({self.node, *replies})
+        self._waiting.is_full = self._fitness.is_full or self._is_quorum_full
 
     # --- effects ---
 
@@ -628,6 +643,21 @@ class Replica:
     @property
     def membership(self) -> Membership:
         return self._local_state.membership
+
+    @property
+    def is_refusing_for_space(self) -> bool:
+        """Whether ``submit`` refuses new commands, because this node is nearly full or a quorum is out of space."""
+        return self._waiting.is_full
+
+    @property
+    def is_out_of_space(self) -> bool:
+        """Whether this node's log, or those of a quorum, cannot even take the commands that free space."""
+        return self._fitness.is_out_of_space or self._is_quorum_full
+
+    @property
+    def accepted_through(self) -> Slot:
+        """The highest slot that this node has accepted, at any ballot."""
+        return self._acceptor.accepted_through
 
     @property
     def is_storage_full(self) -> bool:

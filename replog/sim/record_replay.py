@@ -20,10 +20,10 @@ import attrs
 import msgspec
 
 from replog.apply.executor import Outcome
-from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, StorageError, StorageFull
+from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
-from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
+from replog.node.interface.jobs import CompactState, Job, OpenSnapshot, ReadChunk, Scrub
 from replog.node.interface.ports import Ports
 from replog.node.recording.describe import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
@@ -33,12 +33,13 @@ from replog.node.recording.redaction import Contents
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.options import PaxosOptions
+from replog.storage.state.interface import CompactionProgress
 
 _T = TypeVar("_T")
 Say = Callable[[str], None]
 
 _ERRORS: dict[str, type[Exception]] = {
-    error.__name__: error for error in (AddressSpaceFull, Damaged, Lacking, StorageError, StorageFull)
+    error.__name__: error for error in (AddressSpaceFull, Damaged, Lacking, Refused, StorageError, StorageFull)
 }
 _NOTHING = "nothing more"
 
@@ -304,6 +305,8 @@ def _driver_event(event: RecordedEvent, job: Job | None) -> Event:
     if event.error:
         return StateJobDone(job, None, _error(event.error, 0))
     match job:
+        case CompactState():
+            return StateJobDone(job, CompactionProgress(*event.result), None)
         case Scrub():
             place, damaged = event.result
             return StateJobDone(job, (place, [Damaged("as recorded")] * damaged), None)

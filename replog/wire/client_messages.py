@@ -170,6 +170,16 @@ class NoteSafe(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=29):
     archived_through: Count = 0
 
 
+class CompactRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=72):
+    """Asks any node to start compacting its log file or its state file. The reply is ``Pong``. Needs wire version 3.
+
+    ``NodeStatus.compaction`` shows the progress and the outcome.
+    """
+
+    request: int
+    is_log: bool = False
+
+
 class Ping(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
     """A liveness probe, which the receiver answers immediately with ``Pong``."""
 
@@ -190,6 +200,7 @@ ClientMessage = (
     | WatchCancel
     | Ping
     | UpgradeRequest
+    | CompactRequest
 )
 
 # --- node to client ---------------------------------------------------------------------------------------

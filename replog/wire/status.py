@@ -105,6 +105,25 @@ class ToldEvent:
 
 
 @attrs.frozen(kw_only=True)
+class CompactionStatus:
+    """The compactions of a node's files since it started. A store is named ``log`` or ``state``.
+
+    Attributes:
+        running: The stores that are being compacted.
+        ended: For each store, how many compactions have finished or failed.
+        problems: For each store whose last compaction failed, the reason and the next step.
+        copied_bytes: How much of the state the running or last compaction has copied.
+        is_waiting: Whether the state's copy is complete, and waits for snapshot transfers to end.
+    """
+
+    running: list[str] = attrs.field(factory=list)
+    ended: dict[str, int] = attrs.field(factory=dict)
+    problems: dict[str, str] = attrs.field(factory=dict)
+    copied_bytes: int = 0
+    is_waiting: bool = False
+
+
+@attrs.frozen(kw_only=True)
 class NodeVersions:
     """The versions that a node supports, and those in force at its applied slot. The defaults describe release 0.1.
 
@@ -186,6 +205,8 @@ class NodeStatus:
         log_time_ms: The log time of the applied state.
         log_time_ahead_ms: How far log time is ahead of a quorum's clocks. Small differences are reported as 0.
         log_bytes, state_bytes: The disk usage of the log store and of the state store.
+        log_free_bytes, state_free_bytes: The free pages inside each store's file, which a compaction returns.
+        compaction: The progress of compactions, or None if the node's release cannot compact.
         disk_free_bytes, disk_size_bytes: The free space and size of the log's or state's disk, whichever has less free.
         sync_p50_ms, sync_p99_ms: The worst fsync latency percentiles in the last minute of activity, or None in the
             first seconds.
@@ -217,7 +238,7 @@ class NodeStatus:
         backup_time_ms: The time of the last successful backup in milliseconds since 1970, or 0 if none is known.
         archived_through: The last archived slot, or 0 if none is known.
         sessions_open: The number of open client sessions.
-        lacks: Descriptions of the process's resource limits that are too low.
+        lacks: Descriptions of the process's resource limits that are too low, and of readers that make a file grow.
         counters: The node's counters since it started, by name.
         leader_since_ms: The wall clock time at which the node began to follow ``leader``, or 0 if not since startup.
         admin_address: The address of the status page and metrics, or empty if they are disabled.
@@ -258,6 +279,9 @@ class NodeStatus:
     log_time_ahead_ms: int = 0
     log_bytes: int = 0
     state_bytes: int = 0
+    log_free_bytes: int = 0
+    state_free_bytes: int = 0
+    compaction: CompactionStatus | None = None
     disk_free_bytes: int = 0
     disk_size_bytes: int = 0
     sync_p50_ms: float | None = None

@@ -23,6 +23,9 @@ from .member_report import MemberReport as MemberReport
 from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
 from .quorum_analysis import own_cluster as own_cluster
 
+_WORTH_BYTES = 16 * 2**20
+"""Less space than this is not worth advising the operator to delete or compact."""
+
 
 def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
     """Return a message for each slot at which the replicas' state digests differ.
@@ -536,6 +539,28 @@ def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
         yield "specify the endpoints of one cluster only; if you did, a member's address is wrong."
 
 
+def _space_steps(members: Sequence[MemberReport]) -> Iterator[str]:
+    """Yield the ways out of a full disk that need no larger one, and how much space an incoming snapshot lacks."""
+    full = [member for member in members if member.is_storage_full]
+    snapshot_bytes = max(member.live_state_bytes for member in members)
+    for member in full:
+        if member.is_fetching and snapshot_bytes:
+            missing_bytes = max(snapshot_bytes - member.fetched_bytes - member.disk_free_bytes, 2**20)
+            yield (
+                f"{member.node} needs about {missing_bytes // 2**20:,} MiB more to receive a snapshot. If it cannot "
+                "get that, stop it, remove its state/ directory and nothing else, and start it again."
+            )
+    if any(member.live_state_bytes > _WORTH_BYTES for member in full):
+        yield "or delete data: commands that only shrink the state are still accepted."
+    if bloated := [member for member in full if member.free_page_bytes > _WORTH_BYTES]:
+        yield _compact_step(bloated)
+
+
+def _compact_step(members: Sequence[MemberReport]) -> str:
+    sizes = " and ".join(f"{member.free_page_bytes // 2**20:,} MiB on {member.node}" for member in members)
+    return f"run `replog compact` to return {sizes} to the disk."
+
+
 def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Iterator[str]:
     """Yield advice about full or stalled disks, exhausted log quotas and exhausted address space."""
     members = standing.members
@@ -543,6 +568,11 @@ def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Ite
         yield f"check the disk of {' and '.join(stalled)}: the cluster resumes when that disk responds."
     if any(member.is_storage_full and not (member.is_quota_full or member.is_address_space_full) for member in members):
         yield "free some disk space; the node then resumes by itself."
+        yield from _space_steps(members)
+    elif bloated := [
+        member for member in members if member.free_page_bytes > max(member.disk_free_bytes, _WORTH_BYTES)
+    ]:
+        yield _compact_step(bloated)
     back = f"bring back {' and '.join(map(_label, silent))}, for which the log may be retained, or " if silent else ""
     for member in members:
         if member.is_address_space_full:

@@ -41,6 +41,9 @@ class MemberReport:
         lacks: Warnings about resource limits of the node's process that are too low.
         belongs: False if the node was removed or never added. Such a node does not affect the verdict.
         state_bytes: The size of the state on disk.
+        free_page_bytes: The space inside the node's files that ``replog compact`` returns to the disk.
+        disk_free_bytes: The free space on the node's disk.
+        live_state_bytes: The size of the node's state without its free pages.
         is_fetching: The node is waiting for or receiving a snapshot.
         fetched_bytes: The bytes of that snapshot received so far.
         admin_address: The address of the node's status page and metrics; empty if they are disabled.
@@ -86,6 +89,9 @@ class MemberReport:
     lacks: tuple[str, ...] = ()
     belongs: bool = True
     state_bytes: int = 0
+    free_page_bytes: int = 0
+    disk_free_bytes: int = 0
+    live_state_bytes: int = 0
     is_fetching: bool = False
     fetched_bytes: int = 0
     admin_address: str = ""

@@ -72,10 +72,11 @@ from .queues import Backlog, CommandPosition, Pending
 from .retry import Backoff, Resending, Retry
 from .session_identity import COMMAND_ENVELOPE_BYTES, Identity
 
+_STORAGE_FULL = "storage_full"
 _DEFECTS = frozenset({"malformed", "not_yours"})
 """Refusal codes that a correct client never receives."""
 _FINAL_REFUSALS: dict[str, type[ReplogError]] = {
-    "storage_full": StorageFull,
+    _STORAGE_FULL: StorageFull,
     "too_large": CommandTooLarge,
     NOT_ALLOWED: NotAllowed,
     **dict.fromkeys(_DEFECTS, Refused),
@@ -106,7 +107,7 @@ class ClientSession:
         self._options = options
         self._backlog, self._pending = Backlog(), Pending()
         self._abandoned = AbandonedSessions(Retry(backoff()))
-        self._last_refusal = ""
+        self._last_refusal: SubmissionRefused | None = None
         self._next_deadline_s = inf
         """Lower bound of all call deadlines. The calls, which may be very many, are scanned only once it has passed."""
         self._is_replaced = False
@@ -127,6 +128,8 @@ class ClientSession:
         """Queue a call. Raises ``Overloaded`` if ``waiting_commands_max`` commands are queued already."""
         backlog = self._backlog
         if backlog.commands >= self._options.waiting_commands_max:
+            if self._last_refusal is not None and self._last_refusal.code == _STORAGE_FULL:
+                raise StorageFull(f"the command was not submitted: {self._last_refusal.reason}")
             raise Overloaded(
                 f"the client's send queue is full ({backlog.commands} commands, see waiting_commands_max); "
                 "the command was not submitted. Slow down and retry"
@@ -325,7 +328,7 @@ class ClientSession:
             if retry.is_retrying:
                 end = message.first_sequence + len(message.replies)
                 if not retry.is_probing or message.first_sequence <= retry.probe < end:
-                    self._last_refusal = ""
+                    self._last_refusal = None
                     # The leader has capacity again: it accepted a command, or the probe if there is one.
                     retry.succeed()
             if self._resending.held_from and not retry.is_probing:
@@ -391,7 +394,7 @@ class ClientSession:
         if message.session not in (0, self.number):
             self._abandoned.on_refused(now_s, message)
             return
-        self._last_refusal = message.reason
+        self._last_refusal = message
         if not message.session:
             self.identity.is_opening = False
             # Opened under another client identity. In-flight commands will be refused as well.
@@ -493,12 +496,13 @@ class ClientSession:
         self._give_up(list(self._backlog.calls), f"because {why}.")
 
 
-def _gave_up(call: Call, last_refusal: str, why: str, *, is_replaced: bool) -> ReplogError:
+def _gave_up(call: Call, last_refusal: SubmissionRefused | None, why: str, *, is_replaced: bool) -> ReplogError:
     """Return the error for a call that ends without a reply: ``OutcomeUnknown`` if sent, else a definite failure."""
     if call.is_sent:
         return OutcomeUnknown(f"the command may be applied, now or later: it was sent but not answered {why}")
     if is_replaced:  # A blind retry would write to a state that the caller has never seen.
         return ClusterReplaced(f"definitely not done: the command was not sent {why}")
-    if last_refusal:
-        return Overloaded(f"definitely not done: {last_refusal}; not sent {why}")
+    if last_refusal is not None:
+        kind = StorageFull if last_refusal.code == _STORAGE_FULL else Overloaded
+        return kind(f"definitely not done: {last_refusal.reason}; not sent {why}")
     return Unavailable(f"definitely not done: the command was not sent {why}")

@@ -11,6 +11,7 @@ from replog.paxos.effects import Refusal
 from replog.wire.client_messages import (
     ChangeMembersRequest,
     ClientMessage,
+    CompactRequest,
     FetchState,
     Follow,
     NodeMessage,
@@ -29,8 +30,8 @@ from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 REASONS: Final = {
     Refusal.OVERLOADED: "the leader's queue is full; send less at a time",
     Refusal.TOO_LARGE: "the submission is above batch_bytes_max and was not proposed",
-    Refusal.STORAGE_FULL: "the leader's disk, [log] bytes_max or address space is nearly used up; run "
-    "`replog status` to see which, and free some space",
+    Refusal.STORAGE_FULL: "the disk, [log] bytes_max or address space of the leader or a quorum is nearly used up; run "
+    "`replog status` to see which, and free some space. Commands that only delete data use an emergency reserve",
     Refusal.NOT_LEADER: "this node is not the leader",
 }
 
@@ -42,7 +43,14 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return SubmissionRefused(message.session, _first_sequence_in(message), code, reason)
         case Query():
             return QueryRefused(message.first_id, len(message.requests), code, reason)
-        case StatusRequest() | TransferRequest() | ChangeMembersRequest() | NoteSafe() | UpgradeRequest():
+        case (
+            StatusRequest()
+            | TransferRequest()
+            | ChangeMembersRequest()
+            | NoteSafe()
+            | UpgradeRequest()
+            | CompactRequest()
+        ):
             return RequestRefused(message.request, code, reason)
         case WatchStart() | WatchNext() | WatchCancel():
             return RequestRefused(message.watch, code, reason)

@@ -94,6 +94,8 @@ class SubmissionQueue:
             return True
         if self._is_paused:
             return False
+        if replica.is_refusing_for_space:
+            return True  # the core may never get through its work, and clients must learn why
         applied_through = replica.local_state.applied_through
         return not replica.submissions_waiting and applied_through + _UNAPPLIED_SLOTS_MAX >= replica.chosen_through
 

@@ -42,6 +42,7 @@ from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ChangeMembersRequest,
     ClientMessage,
+    CompactRequest,
     FetchState,
     Follow,
     NoteSafe,
@@ -74,6 +75,7 @@ class ClientDispatcher:
     Args:
         status: Returns the requested part of the node's status report, as JSON.
         quota: Tracks the memory that each client's queued requests use.
+        shrink_log: Starts returning the log's free space to the disk.
     """
 
     def __init__(
@@ -89,7 +91,9 @@ class ClientDispatcher:
         log: EventLog,
         quota: MemoryQuota,
         upgrades: Upgrades,
+        shrink_log: Callable[[], None],
     ) -> None:
+        self._shrink_log = shrink_log
         self._replica = replica
         self._peer_handler = peer_handler
         self._clients = clients
@@ -222,6 +226,8 @@ class ClientDispatcher:
                 self._change_members(caller, message)
             case UpgradeRequest():
                 self._upgrade(caller, message, now_s)
+            case CompactRequest():
+                self._compact(caller, message)
             case FetchState() if not self._jobs.has_state:
                 clients.enqueue(link, refusal_of(message, NO_STATE, REASON))
             case FetchState():
@@ -301,9 +307,13 @@ class ClientDispatcher:
         """Pass a submission to the Paxos core, and record where its reply goes."""
         link = caller.link
         if self._replica.is_leading and not self._clients.may_submit(link, submission.key):
-            refusal: Refusal | None = Refusal.OVERLOADED
+            is_full = self._replica.is_refusing_for_space
+            refusal: Refusal | None = Refusal.STORAGE_FULL if is_full else Refusal.OVERLOADED
+        elif self._jobs.space.is_short or self._replica.is_refusing_for_space:
+            is_exhausted = self._replica.is_out_of_space or (self._jobs.is_full and self._jobs.is_behind())
+            refusal = self._jobs.space.submit(message.submission, submission, is_exhausted=is_exhausted)
         else:
-            refusal = self._replica.submit(message.submission, frees_room=isinstance(submission, CloseSession))
+            refusal = self._replica.submit(message.submission)
         if refusal is not None:
             self.refusals[refusal.value] += 1
         self._clients.attempt(link, self._clients.on_submit, link, message, submission, refusal)
@@ -402,6 +412,14 @@ class ClientDispatcher:
         if answer.state in (UpgradeState.REFUSED, UpgradeState.UNREACHED):
             self._audit.on_refused(caller, what, answer.reason)
         self._clients.enqueue(caller.link, answer)
+
+    def _compact(self, caller: Caller, message: CompactRequest) -> None:
+        if message.is_log:
+            self._shrink_log()
+        else:
+            self._jobs.compact_state()
+        self._audit.on_asked(caller, "compact", "", store="log" if message.is_log else "state")
+        self._clients.enqueue(caller.link, Pong(message.request))
 
     def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:
         if now_s < self._handed_over_s + HAND_OVER_INTERVAL_S:

@@ -211,6 +211,7 @@ class Driver:
             log,
             quota,
             self.upgrades,
+            self._shrink_log,
         )
         self.times: SlotTimes = SlotTimes(replica, self.clients, self.dispatcher.is_awaited, stopwatch)
         self.verifier = Verifier(
@@ -279,6 +280,9 @@ class Driver:
             self.turn_ends_s = now_s + self.apply_queue.begin_turn(self.turns, now_s)
             self.replica.tick(now_s, time_ms)
             self.peer_sender.on_time(now_s)
+            if now_s >= self.jobs.space.due_s:
+                self.jobs.space.measure(now_s)
+                self._update_storage_full()
             self._step()
             if self._written:
                 self._after_synchronous_write()
@@ -418,12 +422,13 @@ class Driver:
 
     def _on_log_full(self, event: LogFull) -> None:
         self._is_log_full = event.is_full
+        self.replica.on_log_exhausted(event.is_exhausted)
         if event.is_full:
             self._compact_log()
         self._update_storage_full()
 
     def _update_storage_full(self) -> None:
-        is_full = self._is_log_full or self.jobs.is_full
+        is_full = self._is_log_full or self.jobs.is_full or self.jobs.space.is_low
         if is_full != self.replica.is_storage_full:
             self._log.warning("storage_full" if is_full else "storage_has_room")
             self.replica.on_storage_full(is_full)
@@ -480,12 +485,22 @@ class Driver:
         If the log is short of space, slots retained for a peer's snapshot transfer are compacted too. That transfer
         restarts, but commands are not rejected.
         """
-        through = min(self.applier.durable_through, self.replica.spared_through)
+        through = self._compactable_through()
         unneeded_through = self.jobs.unneeded_through(through, self.now_s)
         if unneeded_through < through and not self._log_port.is_short():
             through = unneeded_through
         if through > self.replica.compacted_through:
             self._log_port.compact(through)
+
+    def _compactable_through(self) -> Slot:
+        """Return the last slot that the durable state includes and that no other member depends on."""
+        through = min(self.applier.durable_through, self.replica.spared_through)
+        return Slot(through)
+
+    def _shrink_log(self) -> None:
+        """Return the log's space to the disk, but retain the slots that the state, peers or the archive still need."""
+        through = self.jobs.unneeded_through(self._compactable_through(), self.now_s)
+        self._log_port.shrink(self.applier.archived_limit(through, self.replica.compacted_through))
 
     def _on_swapped(self, applied_through: Slot) -> None:
         """Switch to a snapshot received from a peer, and start dropping the log entries that the snapshot replaces.

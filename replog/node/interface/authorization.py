@@ -17,6 +17,7 @@ from replog.paxos.messages import Message
 from replog.wire.client_messages import (
     ChangeMembersRequest,
     ClientMessage,
+    CompactRequest,
     FetchState,
     Follow,
     NoteSafe,
@@ -44,7 +45,7 @@ class Role(enum.StrEnum):
     BACKUP = "backup"
     """Download the whole state, including all clients' sessions, and report backup and archive progress."""
     ADMIN = "admin"
-    """Change the membership, transfer leadership, finalize an upgrade and activate a version."""
+    """Change the membership, transfer leadership, compact files, finalize an upgrade and activate a version."""
     PEER = "peer"
     """Take part in Paxos. It cannot be granted in ``[access]``: a node holds it through its node certificate."""
     ANYBODY = "anybody"
@@ -64,6 +65,7 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     TransferRequest: Role.ADMIN,
     ChangeMembersRequest: Role.ADMIN,
     UpgradeRequest: Role.ADMIN,
+    CompactRequest: Role.ADMIN,
     Ping: Role.ANYBODY,
     **dict.fromkeys(get_args(Message), Role.PEER),
 }

@@ -190,9 +190,14 @@ class SlotDamaged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tr
 
 
 class LogFull(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The log has run out of space, or has space again."""
+    """The log has run out of space, or has space again.
+
+    Attributes:
+        is_exhausted: Whether the reserve for commands that free space is used up too.
+    """
 
     is_full: bool
+    is_exhausted: bool = False
 
 
 class StateJobDone(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ import msgspec
 from replog.errors import Damaged
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import ReceivedChunk, SendChunk
-from replog.storage.state.interface import StateSnapshot, StateStore
+from replog.storage.state.interface import CompactionProgress, StateSnapshot, StateStore
 
 from .client_link import ClientLink
 
@@ -99,4 +99,12 @@ class PrepareInstall:
         store.prepare_install(self.chunk.applied_through)
 
 
-Job = Flush | Scrub | OpenSnapshot | ReadChunk | BeginInstall | StoreChunk | PrepareInstall
+@attrs.frozen
+class CompactState:
+    """Do the next step of returning the state file's free space to the disk."""
+
+    def perform(self, store: StateStore) -> CompactionProgress:
+        return store.compact_step()
+
+
+Job = Flush | Scrub | CompactState | OpenSnapshot | ReadChunk | BeginInstall | StoreChunk | PrepareInstall

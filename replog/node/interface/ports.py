@@ -42,6 +42,9 @@ class LogPort(Protocol):
     def compact(self, through: Slot) -> None:
         """Start compacting the log: remove the slots up to ``through``. A ``Compacted`` event reports completion."""
 
+    def shrink(self, through: Slot) -> None:
+        """Start deleting the slots up to ``through`` except for a short tail, then shrink the log's file."""
+
     def is_short(self) -> bool:
         """Return whether the log is so short of space that slots retained for lagging peers should be compacted too."""
 

@@ -416,7 +416,7 @@ METRICS: Final = (
     ),
     Metric(
         "replog_storage_free_bytes",
-        "Free space inside each store's file, which is reused before the file grows. Files never shrink.",
+        "Free space inside each store's file, which is reused before the file grows. `replog compact` returns it.",
         lambda look: look.sampler.free_bytes,
         "store",
     ),

@@ -19,7 +19,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.process.resources import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from replog.wire.profile import RELEASE
-from replog.wire.status import NodeStatus, NodeVersions, RestoredFrom, format_span
+from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions, RestoredFrom, format_span
 
 from .node_view import NodeView
 
@@ -85,6 +85,9 @@ def report(node: NodeView) -> NodeStatus:
         log_time_ahead_ms=replica.log_time_ahead_ms,
         log_bytes=node.log_store.file_bytes,
         state_bytes=node.state_store.file_bytes,
+        log_free_bytes=node.log_store.free_bytes,
+        state_free_bytes=node.state_store.free_bytes,
+        compaction=_compaction(node),
         disk_free_bytes=node.sampler.disk_free_bytes,
         disk_size_bytes=node.sampler.disk_size_bytes,
         sync_p50_ms=node.sampler.sync_ms[0],
@@ -108,6 +111,18 @@ def report(node: NodeView) -> NodeStatus:
         events=node.log.newest(EVENTS_SHOWN),
     )
     return _with_members(status, driver, node.link_handler.handshake.memory)
+
+
+def _compaction(node: NodeView) -> CompactionStatus:
+    state = node.driver.jobs.compaction
+    stores = {"log": node.log_port.shrinking, "state": (state.is_running, state.ended, state.problem)}
+    return CompactionStatus(
+        running=[store for store, (is_running, _, _) in stores.items() if is_running],
+        ended={store: ended for store, (_, ended, _) in stores.items()},
+        problems={store: problem for store, (_, _, problem) in stores.items() if problem},
+        copied_bytes=state.progress.copied_bytes,
+        is_waiting=state.progress.is_waiting,
+    )
 
 
 def _versions(driver: Driver) -> NodeVersions:
@@ -224,10 +239,12 @@ def _links(node: NodeView) -> dict[str, str]:
 
 
 def _lacks(node: NodeView) -> list[str]:
-    """Return a description of each resource limit that is too low."""
+    """Return a description of each resource limit that is too low, and of each reader that makes a file grow."""
     stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
     limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
     lacks = [*node.transport.limiter.count.lacks(), *limits, node.log_store.lack]
+    readers = {"log": node.log_store.long_reader, "state": node.state_store.long_reader}
+    lacks += [reader.describe(store) for store, reader in readers.items() if reader and reader.is_reported]
     return list(filter(None, lacks))
 
 

@@ -17,6 +17,8 @@ from replog.apply.applier import Applier
 from replog.apply.change_feed import Changes, Page, Position
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Safe
+from replog.apply.submissions import Commands
+from replog.apply.trial import SpaceEstimate
 from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
 from replog.node.clients.queries import checked
@@ -144,6 +146,9 @@ class _Log:
     def compact(self, through: Slot) -> None:
         self.tape.call(f"compacts through {through}", None, lambda: self.inner.compact(through))
 
+    def shrink(self, through: Slot) -> None:
+        self.tape.call(f"shrinks the log through {through}", None, lambda: self.inner.shrink(through))
+
     def is_short(self) -> bool:
         return self.tape.call("asks whether the log is short of room", bool, lambda: self.inner.is_short())
 
@@ -257,6 +262,21 @@ class _Store:
         self._inner = inner
         self._durable = WatchedValue("the stored state is durable through")
         self._installed = WatchedValue("the stored state was received at")
+        self._room = WatchedValue("the room for the state")
+        self._reserve = WatchedValue("the reserve of the state")
+        self._bloated = WatchedValue("a reader has bloated the state")
+
+    @property
+    def room_bytes(self) -> int:
+        return self._tape.seen(self._room, lambda: self._inner.room_bytes)
+
+    @property
+    def reserve_bytes(self) -> int:
+        return self._tape.seen(self._reserve, lambda: self._inner.reserve_bytes)
+
+    @property
+    def is_bloated_by_reader(self) -> bool:
+        return bool(self._tape.seen(self._bloated, lambda: self._inner.is_bloated_by_reader))
 
     @property
     def durable_through(self) -> int:
@@ -494,6 +514,17 @@ class _Applier:
 
     def begin_flush(self) -> bool:
         return self._tape.call("sets aside what is to be flushed", bool, lambda: bool(self._inner.begin_flush()))
+
+    def merge_refused_flush(self) -> None:
+        self._tape.call("merges the refused flush", None, lambda: self._inner.merge_refused_flush())
+
+    def estimate_space(self, submission: Commands) -> SpaceEstimate:
+        line = f"runs {len(submission.payloads)} commands on trial"
+        return self._tape.call(line, SpaceEstimate, lambda: cast(Applier, self._inner).estimate_space(submission))
+
+    def archived_limit(self, through: Slot, compacted_through: Slot) -> Slot:
+        line = f"asks which slots up to {through} the archive has"
+        return self._tape.call(line, Slot, lambda: Slot(self._inner.archived_limit(through, compacted_through)))
 
     def note_safe(self, safe: Safe) -> None:
         self._tape.call(f"notes {safe}", None, lambda: self._inner.note_safe(safe))

@@ -19,6 +19,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
+from replog.storage.lmdb.long_readers import DETACHED_BYTES, LongReader
 from replog.storage.log.interface import LogStore
 from replog.storage.log.writer import LogWriter, WriterStatistics
 
@@ -37,6 +38,7 @@ class LogPort:
         put_and_run_turn: Queues an event and runs a driver iteration immediately.
         fail: Stops the node with an error.
         is_state_full: Returns whether the state store has run out of space.
+        state_reader: Returns the reader that makes the state file grow, if any.
     """
 
     def __init__(
@@ -49,6 +51,7 @@ class LogPort:
         put_and_run_turn: Callable[[Event], None],
         fail: Callable[[BaseException], None],
         is_state_full: Callable[[], bool],
+        state_reader: Callable[[], LongReader | None],
     ) -> None:
         self._store = store
         self._log = log
@@ -57,6 +60,10 @@ class LogPort:
         self._put_at_once = put_and_run_turn
         self._fail = fail
         self._is_state_full = is_state_full
+        self._state_reader = state_reader
+        self._reported: dict[str, tuple[int, int]] = {}
+        """The process and transaction of the last reader that was logged for each store."""
+        self._was_bloated = False
         self._token: trio.lowlevel.TrioToken | None = None
         self._is_closed = False
         self._is_forked_off = False
@@ -153,6 +160,15 @@ class LogPort:
         """Ask the writer thread to compact the log up to ``through``."""
         self._writer.request_compaction(through)
 
+    def shrink(self, through: Slot) -> None:
+        """Ask the writer thread to delete most slots up to ``through``, and then to shrink the log's file."""
+        self._writer.request_shrink(through)
+
+    @property
+    def shrinking(self) -> tuple[bool, int, str]:
+        """Whether the file is being shrunk, how many such requests have ended, and why the last one failed."""
+        return self._writer.shrinking
+
     def install_floor(self, through: Slot, membership: Membership) -> None:
         """Move the log's compaction point to the last slot of an installed snapshot.
 
@@ -166,15 +182,28 @@ class LogPort:
 
     async def _watch_space_forever(self) -> None:
         """Report when the log becomes nearly full or has space again, so that commands are rejected in time."""
-        was_full = False
+        reported = LogFull(False)
         while True:
             await trio.sleep(self._options.storage_check_interval_s)
             is_full = self.is_full
-            if is_full != was_full:
-                self._put(LogFull(is_full))
-            was_full = is_full
+            event = LogFull(is_full, is_full and (self._writer.is_waiting_for_space or self._store.is_exhausted()))
+            if event != reported:
+                self._put(reported := event)
+            self._watch_readers()
             if is_full or self._is_state_full():
                 self.compact(BEFORE_LOG)  # drops the retained tail without advancing the compaction limit
+
+    def _watch_readers(self) -> None:
+        """Log each reader that makes a file grow, once. Detach another process from the log by replacing the file."""
+        log_reader = self._store.long_reader
+        for store, reader in (("log", log_reader), ("state", self._state_reader())):
+            if reader is not None and reader.is_reported and self._reported.get(store) != reader[:2]:
+                self._reported[store] = reader[:2]
+                self._log.warning("long_reader", store=store, pid=reader.pid, reason=reader.describe(store))
+        is_bloated = log_reader is not None and log_reader.is_other_process and log_reader.grown_bytes >= DETACHED_BYTES
+        if is_bloated and not self._was_bloated:
+            self.shrink(BEFORE_LOG)
+        self._was_bloated = is_bloated
 
     # --- reading ---
 

@@ -1,4 +1,4 @@
-"""Schedule the state store's background jobs: flushes, scrubs, and sending and receiving snapshots (sans-IO).
+"""Schedule the state store's background jobs: flushes, scrubs, compaction and snapshot transfers (sans-IO).
 
 Jobs run one at a time, because they all use the same file. A ``StatePort`` runs each job, in a thread or in simulated
 time, and reports the result with ``StateJobDone``. The Paxos core decides when a snapshot is needed.
@@ -25,6 +25,7 @@ from replog.node.interface.client_link import SendToClient
 from replog.node.interface.jobs import (
     Asked,
     BeginInstall,
+    CompactState,
     Flush,
     Job,
     OpenSnapshot,
@@ -45,9 +46,11 @@ from replog.paxos.shared.peers import GUESTS_MAX
 from replog.storage.state.interface import StateSnapshot, StateStore
 from replog.wire.client_messages import StatePiece
 
+from .compaction import CompactionSchedule
 from .log_retention import LogRetention
 from .open_snapshots import OpenSnapshots
 from .snapshot_requests import SAVERS_MAX, SnapshotRequests
+from .space_guard import SpaceGuard
 from .witnesses import floor_chunk
 
 
@@ -121,6 +124,12 @@ class StateJobs:
         self.is_full = False
         self.is_address_space_full = False
         """Whether ``is_full`` was caused by a lack of address space instead of disk space."""
+        self.space = SpaceGuard(store, replica, position, options.storage_check_interval_s)
+        self.compaction = CompactionSchedule(log)
+        self._is_flush_refused = False
+        """Whether the unfinished flush has found no space, and is not being retried right now."""
+        self._flush_keys = 0
+        """An upper bound for the number of keys in the unfinished flush."""
         self.flushes = 0
         self.chunks_sent = 0
         self.chunks_stored = 0
@@ -184,9 +193,10 @@ class StateJobs:
         """Return whether applying must wait for a flush (backpressure), and if so schedule one immediately.
 
         This limits memory use and the replay after a restart to twice ``unflushed_keys_max`` keys, including those that
-        an earlier flush is writing.
+        an earlier flush is writing. On a disk with little room the limit is lower, so that each flush fits.
         """
-        if self._position.applier.unflushed_keys < self._options.unflushed_keys_max:
+        keys = self._position.applier.unflushed_keys
+        if keys < self._options.unflushed_keys_max and (keys < self.space.flush_keys_max or self.is_full):
             return False
         if self.is_flush_withheld:
             return False  # the flush waits for a certificate, which is in a later slot
@@ -199,9 +209,15 @@ class StateJobs:
         if not self.is_full:
             self._flush_at_s = 0.0
 
+    def compact_state(self) -> None:
+        """Start compacting the state file, after a flush of the deletions so far."""
+        self.flush_soon()
+        self.compaction.begin("request")
+
     def stop(self) -> None:
         """Prepare for shutdown: flush from now on without waiting for the flush interval."""
         self._flush_at_s = self._flush_after_s = 0.0
+        self.compaction.stop()
 
     def unneeded_through(self, through: Slot, now_s: float) -> Slot:
         """Return the last slot, at most ``through``, that no peer needs during or after a snapshot transfer."""
@@ -243,6 +259,7 @@ class StateJobs:
             if not self._requests.waiting:
                 self._snapshots.close_idle(now_s)
             if self.set_aside() and not self.is_flush_withheld:
+                self._is_flush_refused = False
                 return Flush()
             if not (self._position.applier.is_inside_slot or self._is_flush_unfinished):  # otherwise it stays due
                 self._flush_at_s = now_s + self._options.flush_interval_s
@@ -256,6 +273,8 @@ class StateJobs:
             return self._next_send_job(self._requests.take(), now_s)
         if now_s >= self._scrub_at_s:
             return Scrub(self._scrub_cursor)
+        if now_s >= self.compaction.due_s:
+            return CompactState()
         return None
 
     def set_aside(self) -> bool:
@@ -264,10 +283,30 @@ class StateJobs:
         Returns whether frozen writes are waiting for a background job to write them to disk.
         """
         applier, is_due = self._position.applier, self._turn_now_s() >= self._flush_at_s and not self.is_installing
-        if is_due and not (self._is_flush_unfinished or applier.is_flushed) and applier.begin_flush():
+        if is_due and self._is_flush_refused:
+            self._merge_refused_flush()
+        elif is_due and not (self._is_flush_unfinished or applier.is_flushed):
+            self._begin_flush(applier.unflushed_keys)
+        return self._is_flush_unfinished
+
+    def _merge_refused_flush(self) -> None:
+        """Add the newer changes to a flush that found no space. They may delete the rows that did not fit."""
+        applier = self._position.applier
+        keys = self._flush_keys + applier.unflushed_keys
+        if (
+            self._flush_through < applier.applied_through <= self._position.verified_through
+            and not applier.is_inside_slot
+            and keys <= self._options.unflushed_keys_max
+        ):
+            applier.merge_refused_flush()
+            self._begin_flush(keys)
+
+    def _begin_flush(self, keys: int) -> None:
+        applier = self._position.applier
+        if applier.begin_flush():
+            self._flush_keys = keys
             self._is_flush_unfinished, self._flush_through = True, applier.applied_through
             self._on_flush_begun()
-        return self._is_flush_unfinished
 
     def _next_send_job(self, request: Asked, now_s: float) -> Job:
         """Return the job that serves a chunk request. If its snapshot is closed, the transfer restarts at offset 0."""
@@ -288,6 +327,7 @@ class StateJobs:
         at_s = self._flush_at_s if self._flush_at_s < self._scrub_at_s else self._scrub_at_s
         if self._is_flush_unfinished and self.is_flush_withheld:
             at_s = self._scrub_at_s
+        at_s = min(at_s, self.compaction.due_s)
         return min(at_s, self._chunk_at_s) if self._chunks else at_s
 
     # --- results ---
@@ -296,6 +336,9 @@ class StateJobs:
         """Handle the result of a job. Raise ``error`` unless it is transient."""
         assert job is self._job or job == self._job, (job, self._job)
         self._job = None
+        if isinstance(job, CompactState):
+            self.compaction.on_step(result, error, now_s)
+            return
         if isinstance(error, Damaged) and isinstance(job, PrepareInstall):
             self._on_damaged_snapshot(job.chunk, error)
             return
@@ -330,6 +373,7 @@ class StateJobs:
             self._log.warning("address_space_full" if is_address_space else "state_disk_full", reason=str(error))
         self.is_full, self.is_address_space_full = True, is_address_space
         if isinstance(job, Flush):
+            self._is_flush_refused = True
             self._snapshots.make_room(now_s)
             self._flush_at_s = now_s + self._options.flush_interval_s
             return
@@ -351,6 +395,8 @@ class StateJobs:
         self._flush_at_s = now_s + self._flush_after_s
         self._position.applier.end_flush()
         self.flushes += 1
+        self.space.measure(now_s)
+        self.compaction.watch_readers(is_bloated=self._store.is_bloated_by_reader)
         self._compact_log()
 
     def _on_scrubbed(self, found: tuple[bytes, list[Damaged]], now_s: float) -> None:
@@ -431,4 +477,5 @@ class StateJobs:
             self._on_damaged_snapshot(chunk, error)
             return
         self.is_full = self._is_flush_unfinished = self._snapshots.are_harmless = False
+        self._is_flush_refused = False
         self._on_swapped(chunk.applied_through)

@@ -24,6 +24,8 @@ class Fitness:
         self._writes = writes
         self.is_full = False
         """The disk is nearly full: new commands are refused."""
+        self.is_out_of_space = False
+        """The log has used up its emergency reserve too, so it may not be able to accept any value."""
         self.is_outvoted = False
         """Whether this node's code has computed other results than the cluster, and probably will again."""
         self.has_fit_peer = True

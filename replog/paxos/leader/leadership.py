@@ -162,6 +162,7 @@ class Leadership:
                 self._fitness.disk_slowness > 1,
                 self._election.reported_priority,
                 serves_read_index=True,
+                is_out_of_space=self._fitness.is_out_of_space,
             ),
         )
 

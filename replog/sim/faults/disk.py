@@ -10,9 +10,25 @@ from collections.abc import Callable
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.sim.host.host import Host
-from replog.sim.host.options import DiskFaultParameters
+from replog.sim.host.options import STATE_RESERVE_BYTES, DiskFaultParameters
+from replog.wire.client_messages import CompactRequest, NodeMessage
 
 from .targets import FaultTargets
+
+
+class _Operator:
+    """The client that requests a compaction. It ignores the replies."""
+
+    name = "client/admin"
+
+    def carry(self, messages: list[NodeMessage], _frame_bytes: int) -> None:
+        pass
+
+    def on_closed(self) -> None:
+        pass
+
+    def on_killed(self) -> None:
+        pass
 
 
 class DiskFaults:
@@ -44,6 +60,8 @@ class DiskFaults:
             "cut_jobs": self._cut_jobs,
         }
         """The faults that block clients while they last. Fewer simulations enable these."""
+        self.space: dict[str, Callable[[], bool]] = {"little_room": self._little_room, "compaction": self._compaction}
+        """The events of disk space's life cycle."""
 
     def _inject_temporarily(self, host: Host, faults: DiskFaultParameters) -> bool:
         host.faults = faults
@@ -81,6 +99,24 @@ class DiskFaults:
 
     def _full_state(self) -> bool:
         return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_full=True))
+
+    def _little_room(self) -> bool:
+        """Leave one state, or all of them, so little room that the leader examines or refuses commands."""
+        room_bytes = self._space_random.choice((STATE_RESERVE_BYTES // 2, STATE_RESERVE_BYTES + 64, 2**20))
+        is_everywhere = self._space_random.random() < 0.3
+        for host in self._hosts.values() if is_everywhere else [self._targets.some_host()]:
+            self._inject_temporarily(host, DiskFaultParameters(state_room_bytes=room_bytes))
+        return True
+
+    def _compaction(self) -> bool:
+        """Make a node compact its files, because an operator asks for it or because of a long reader."""
+        host = self._targets.some_host()
+        if self._space_random.random() < 0.3:
+            return self._inject_temporarily(host, DiskFaultParameters(has_long_reader=True))
+        if not host.is_up or host.release.is_previous:
+            return False
+        host.open_client(_Operator()).receive([CompactRequest(1, is_log=True), CompactRequest(2)])
+        return True
 
     def _cut_jobs(self) -> bool:
         """Make a node crash at random steps of state flushes, snapshot transfers and snapshot installs."""

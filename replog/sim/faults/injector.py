@@ -53,10 +53,12 @@ class Faults:
         kinds = ProcessFaults(targets).kinds | links.kinds | self._disks.kinds
         self._volumes = VolumeFaults(targets, self._disks)
         lasting_kinds = self._disks.lasting | links.lasting | {"majority_reformatted": self._volumes.reformat_majority}
-        self._kinds = kinds | lasting_kinds
+        self._kinds = kinds | lasting_kinds | self._disks.space
         random, lasting = targets.random, scheduler.stream("faults that last")
         mix = [kind for kind in kinds if random.random() < 0.45]
         mix += [kind for kind in lasting_kinds if lasting.random() < 0.3]
+        space = scheduler.stream("disk space")
+        mix += [kind for kind in self._disks.space if space.random() < 0.25]
         if targets.has_changes:
             changes = MemberFaults(targets, self._disks)
             changes.start()

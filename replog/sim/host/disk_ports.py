@@ -21,7 +21,7 @@ from replog.node.interface.events import (
     StateJobDone,
     Written,
 )
-from replog.node.interface.jobs import BeginInstall, Flush, Job, PrepareInstall, StoreChunk
+from replog.node.interface.jobs import BeginInstall, CompactState, Flush, Job, PrepareInstall, StoreChunk
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
@@ -119,6 +119,10 @@ class SimLogPort:
 
     def compact(self, through: Slot) -> None:
         self._group_commit.request_compaction(through)
+        self._advance()
+
+    def shrink(self, through: Slot) -> None:
+        self._group_commit.request_shrink(through)
         self._advance()
 
     def is_short(self) -> bool:
@@ -300,7 +304,9 @@ class SimStatePort:
             host.aimed_crash(f"before {name} was done")
             return
         try:
-            if host.faults.is_state_full and isinstance(job, Flush | BeginInstall | StoreChunk | PrepareInstall):
+            if host.faults.is_state_full and isinstance(
+                job, Flush | CompactState | BeginInstall | StoreChunk | PrepareInstall
+            ):
                 raise StorageFull("the simulated state's disk is full")  # as the store would
             done = StateJobDone(job, job.perform(host.store), None)
         except (StorageError, StorageFull) as error:

@@ -37,7 +37,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from .client_port import FarEnd, SimClients, SimLink
 from .disk_ports import Killed, SimLogPort, SimStatePort
 from .instrumentation import TraceLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
-from .options import DiskFaultParameters, HostOptions
+from .options import STATE_RESERVE_BYTES, DiskFaultParameters, HostOptions
 from .peer_port import SimPeers
 from .releases import Release
 
@@ -213,8 +213,10 @@ class Host:
         before, self._faults = self._faults, faults
         if faults.has_no_room != before.has_no_room:
             self.disk.log.slots_free = 0 if faults.has_no_room else math.inf
-        if self.is_up and faults.is_full != before.is_full:
-            self.put(LogFull(faults.is_full))
+        self.store.room_bytes, self.store.reserve_bytes = faults.state_room_bytes, STATE_RESERVE_BYTES
+        self.store.is_bloated_by_reader = faults.has_long_reader
+        if self.is_up and (faults.is_full, faults.has_no_room) != (before.is_full, before.has_no_room):
+            self.put(LogFull(faults.is_full, faults.is_full and faults.has_no_room))
 
     @property
     def is_foreign(self) -> bool:
@@ -284,7 +286,7 @@ class Host:
             self._on_unsupported(error)
             return
         if self._faults.is_full:
-            self._entry_points.put(LogFull(True))
+            self._entry_points.put(LogFull(True, self._faults.has_no_room))
         self.peer_links.connect_all()
         self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
         self.wake()

@@ -9,6 +9,9 @@ from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.node.settings import NodeOptions
 from replog.paxos.options import PaxosOptions
 from replog.sim.disk import JOURNAL_BYTES_SMALL
+from replog.storage.state.interface import UNLIMITED_BYTES
+
+STATE_RESERVE_BYTES = 4096
 
 
 @attrs.define(kw_only=True)
@@ -36,6 +39,10 @@ class DiskFaultParameters:
     """The log's disk is completely full. Only promises fit, and slots for which compaction has freed space."""
     is_state_full: bool = False
     """The state store's disk is full and rejects all writes."""
+    state_room_bytes: int = UNLIMITED_BYTES
+    """The room that the state store reports. Below ``STATE_RESERVE_BYTES``, the node counts as full."""
+    has_long_reader: bool = False
+    """Another process's reader bloats the state file, so the node compacts it."""
     is_state_hanging: bool = False
     """Flushes of the state store never finish, so the node stops applying commands."""
 

@@ -47,6 +47,7 @@ from replog.storage.log.environment import create_log
 from replog.storage.log.factory import open_log
 from replog.storage.log.interface import Identity as Identity
 from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.lmdb_store import LmdbLogStore
 from replog.storage.log.records import (
     FIRST_RELEASE_FORMAT,
     FORMAT_VERSION,
@@ -56,6 +57,7 @@ from replog.storage.log.records import (
     has_older_format,
 )
 from replog.storage.log.space import LogLimits
+from replog.storage.state.lmdb_store import LmdbStateStore
 
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock
@@ -207,6 +209,7 @@ class DataDirectory:
         self._identity = identity
         self._failure: Failure | None = None
         """The log's write failure flag; None until the log is open."""
+        self._log: LmdbLogStore | None = None
 
     @property
     def log_path(self) -> Path:
@@ -234,7 +237,9 @@ class DataDirectory:
             lack = lacking(f"{self.path} can't be read", error)
             raise lack or StorageError(f"{self.path} can't be read: {error}; check its owner and the disk.") from error
         migration = migrate(self.path, self.log_path, self.state_path) if is_first_release(self.path) else None
-        store = open_log(self.log_path, self._identity, limits, on_begun=self._renew_origin)
+        store = open_log(
+            self.log_path, self._identity, limits, on_begun=self._renew_origin, on_opened=self._on_log_opened
+        )
         try:
             store.log.distrust_if(rollback_reason)
             _upgrade_format(self.path, store.identity)
@@ -254,6 +259,26 @@ class DataDirectory:
                 last_slot=migration.last_slot,
                 sessions=SESSIONS_NOTE,
             )
+        return store
+
+    def _on_log_opened(self, log: LmdbLogStore) -> None:
+        self._log, log.before_replacing = log, self._forget_origin
+
+    def _forget_origin(self) -> None:
+        """Delete the ``origin`` file before a compaction gives the log another inode. Raises ``OSError``.
+
+        The file is written again afterwards. After a crash in between, the next start writes it.
+        """
+        (self.path / ORIGIN_FILE).unlink(missing_ok=True)
+        fsync_directory(self.path)
+
+    def open_state(self, limits: LogLimits) -> LmdbStateStore:
+        """Open the state, after ``open_log``. The two stores share the emergency reserve of ``limits``."""
+        assert self._log is not None, "open_log() must be called first"
+        store = LmdbStateStore.open(self.state_path, reserve_bytes=limits.effective_reserve_bytes)
+        with suppress(OSError):
+            if self.log_path.stat().st_dev == self.state_path.stat().st_dev:
+                self._log.share_disk(lambda: store.spare_bytes)
         return store
 
     def close(self) -> None:

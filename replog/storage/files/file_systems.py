@@ -30,6 +30,14 @@ def is_copy_on_write(path: Path) -> bool:
     return sys.platform == "darwin" or file_system_of(path) in _COPY_ON_WRITE
 
 
+def usable_bytes(spare_bytes: int, disk_bytes: int) -> int:
+    """Return how much of a file's free pages counts as room on a copy-on-write file system with ``disk_bytes`` free.
+
+    Reusing a page takes a new block first and frees the old one later, so some free disk space is still needed.
+    """
+    return min(spare_bytes, 4 * disk_bytes)
+
+
 def file_system_warning(path: Path) -> str:
     """Return why the file system of the data directory ``path`` is not supported; empty if it is, or is unknown."""
     kind = file_system_of(path)

@@ -74,3 +74,8 @@ def write_zeros(descriptor: int, offset: int, count: int) -> None:
     end = offset + count
     while offset < end:
         offset += os.pwrite(descriptor, _ZEROS[: end - offset], offset)
+
+
+def format_mib(size_bytes: int) -> str:
+    """Format a size for a message about disk space, rounded up to whole MiB."""
+    return f"{-(-size_bytes // 2**20):,} MiB"

@@ -163,6 +163,15 @@ def records_from(read: Read, size: int, layout: Layout, name: bytes, start: byte
     return _Check(read, size, layout).records_from(name, start)
 
 
+def free_page_runs(read: Read, size: int, layout: Layout, freed_before: int) -> list[range]:
+    """Return the free pages that transactions older than ``freed_before`` released, as ranges of page numbers.
+
+    Raises ``Damaged``.
+    """
+    numbers = _Check(read, size, layout).free_pages(freed_before)
+    return list(_runs(numbers, len(numbers))) if numbers else []
+
+
 @functools.cache
 def _numbers(count: int) -> Callable[[bytes, int], tuple[int, ...]]:
     """Return a function that unpacks ``count`` 16-bit integers."""
@@ -310,25 +319,39 @@ class _Check:
             walk.run()
             walk.check_counts()
 
+    def free_pages(self, freed_before: int) -> list[int]:
+        """Return the sorted numbers of the pages that transactions older than ``freed_before`` released.
+
+        All pages are checked first, so a corrupt free list cannot name a page that is in use.
+        """
+        self._used = bytearray(self._newest.last_page + 1)
+        self._used[0:2] = b"\1\1"
+        self._walk_main(self._newest)
+        lists = self._free_lists(self._newest)
+        return sorted(number for freed_by, numbers in lists if freed_by < freed_before for number in numbers)
+
     def _walk_free(self, root: Root) -> int:
         """Check that no page on the free list is in use or listed twice, and return the number of free pages."""
-        free_pages = 0
+        return sum(len(numbers) for _freed_by, numbers in self._free_lists(root))
+
+    def _free_lists(self, root: Root) -> Iterator[tuple[int, tuple[int, ...]]]:
+        """Yield each transaction number on the free list, with the pages that it released."""
         for key, flags, data in self._records(root.free, "free"):
             if flags & ~_BIG_DATA or len(key) != 8 or _PAGE_NUMBER.unpack(key)[0] > root.transaction:
                 raise Damaged(
                     "LMDB's list of free pages has a record with invalid flags or an invalid transaction number"
                 )
             content = self._big_data(data, 0) if flags else data
-            free_pages += self._free_numbers(content)
-        return free_pages
+            yield _PAGE_NUMBER.unpack(key)[0], self._free_numbers(content)
 
-    def _free_numbers(self, content: bytes) -> int:
+    def _free_numbers(self, content: bytes) -> tuple[int, ...]:
         count: int = _PAGE_NUMBER.unpack_from(content)[0] if len(content) >= 8 else _NO_PAGE
         if (count + 1) * 8 > len(content):
             raise Damaged(f"a record in LMDB's list of free pages is too short: {len(content)} bytes for {count} pages")
-        for number in struct.unpack_from(f"<{count}Q", content, 8):
+        numbers = struct.unpack_from(f"<{count}Q", content, 8)
+        for number in numbers:
             self._mark_used(number, 1, "a free page")
-        return count
+        return numbers
 
     def _records(self, tree: Tree, name: str, start: bytes = b"") -> Iterator[tuple[bytes, int, bytes]]:
         """Iterate over the (key, flags, data) of ``tree`` in key order. Overflow values are given as (page, length).

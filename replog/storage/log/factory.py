@@ -13,16 +13,22 @@ from .space import LogLimits
 
 
 def open_log(
-    path: Path, expected: Identity | None, limits: LogLimits | None = None, *, on_begun: Callable[[], None]
+    path: Path,
+    expected: Identity | None,
+    limits: LogLimits | None = None,
+    *,
+    on_begun: Callable[[], None],
+    on_opened: Callable[[LmdbLogStore], None] = lambda _log: None,
 ) -> JournaledLogStore:
     """Open the LMDB log and the write-ahead journal in the directory ``path`` as one store.
 
     The journal is not replayed until ``recover``, which then calls ``on_begun``. Raises ``StorageError``; LMDB is
-    closed again if the journal is refused.
+    closed again if the journal is refused. ``on_opened`` receives the LMDB log first.
     """
     limits = limits or LogLimits()
     log = LmdbLogStore.open(path, expected, limits)
     try:
+        on_opened(log)
         return JournaledLogStore(log, DiskJournalFile(name_of(path)), is_wanted=limits.journal, on_begun=on_begun)
     except BaseException:
         log.close()

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from replog.errors import StorageFull
+from replog.errors import Refused, StorageFull
 from replog.histogram import Histogram, Quantiles
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
@@ -31,6 +31,8 @@ SPACE_RETRY_S: Final = 0.25
 """Seconds to wait before retrying a write that found the disk full."""
 _STEP_BYTES: Final = 4 * 2**20
 """A compaction step is also due after this many bytes are written, so that compaction keeps up with large slots."""
+SHRUNK_TAIL_BYTES: Final = 4 * 2**20
+"""How much of the log is retained when its file is shrunk, so that a peer that lags a little needs no snapshot."""
 
 
 class WriterStatistics(msgspec.Struct, frozen=True):
@@ -80,9 +82,14 @@ class Abstention(msgspec.Struct, frozen=True, gc=False):
 
 
 class Wakeup(msgspec.Struct, frozen=True, gc=False):
-    """A job that wakes an idle log writer, so that it checks whether a checkpoint or compaction is due."""
+    """A job that wakes an idle log writer, so that it checks whether a checkpoint or compaction is due.
+
+    Attributes:
+        shrink_through: Delete most of the retained slots up to this one, then shrink the file. None asks for neither.
+    """
 
     is_compaction_asked: bool = False
+    shrink_through: Slot | None = None
 
 
 class Shutdown(msgspec.Struct, frozen=True, gc=False):
@@ -108,8 +115,12 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False):
     """A checkpoint, which copies the journaled writes into LMDB (``LogStore.checkpoint``)."""
 
 
+class ShrinkFile(msgspec.Struct, frozen=True, gc=False):
+    """The replacement of the log's file with a dense copy (``LogStore.shrink_file``)."""
+
+
 Job = Submitted | InstallFloor | Abstention | Wakeup | Shutdown
-Work = Group | InstallFloor | Abstention | CompactionStep | Checkpoint | Wakeup | Shutdown
+Work = Group | InstallFloor | Abstention | CompactionStep | Checkpoint | ShrinkFile | Wakeup | Shutdown
 
 
 class GroupCommit:
@@ -158,6 +169,12 @@ class GroupCommit:
         self._commits = self._writes = self._records = self._record_bytes = 0
         self._compactions = self._checkpoints = self._waits_for_space = 0
         self._latencies_us = Histogram()
+        self._shrink_through: Slot | None = None
+        self.is_shrinking = False
+        """Whether a request to shrink the file is unfinished."""
+        self.shrinks_ended = 0
+        self.shrink_problem = ""
+        """Why the last request did not shrink the file; empty if it did, or if there was too little to gain."""
 
     # --- submitting ---
 
@@ -170,6 +187,11 @@ class GroupCommit:
         """Allow compaction of the slots up to ``through``."""
         self._compactable_through = max(self._compactable_through, through)
         self.submit(Wakeup(is_compaction_asked=True))
+
+    def request_shrink(self, through: Slot) -> None:
+        """Delete the slots up to ``through`` except for a short tail, then return the file's free pages to the disk."""
+        self.is_shrinking = True
+        self.submit(Wakeup(is_compaction_asked=True, shrink_through=through))
 
     def can_write_inline(self, is_fast_below_s: float) -> bool:
         """Return whether the caller's thread may write directly: no job is pending, and recent commits were fast."""
@@ -204,7 +226,7 @@ class GroupCommit:
             group.append(job)
         return Group(group)
 
-    def after(self) -> CompactionStep | Checkpoint | None:
+    def after(self) -> CompactionStep | Checkpoint | ShrinkFile | None:
         """Return the checkpoint or compaction step that is due before the next job, if any.
 
         Compaction runs when the queue is empty, and under load often enough to keep up with the writes.
@@ -212,7 +234,7 @@ class GroupCommit:
         if self._store.checkpoint_at_s <= self._clock():
             return Checkpoint()
         if not self._is_compaction_wanted:
-            return None
+            return None if self._shrink_through is None else ShrinkFile()
         is_idle = self._held is None and self._jobs.empty()
         return CompactionStep() if is_idle or self._has_written_a_step else None
 
@@ -256,7 +278,11 @@ class GroupCommit:
                     return False
                 self.is_waiting_for_space = False
                 self._report_durable(work)
+            case ShrinkFile():
+                self._shrink()
             case Wakeup():
+                if work.shrink_through is not None:
+                    self._shrink_through = work.shrink_through
                 if work.is_compaction_asked:
                     self._update_compaction_target()
                 self._finished += 1
@@ -316,6 +342,21 @@ class GroupCommit:
         self._compact_through = self._store.compaction_target(
             self._compactable_through, retained_slots=self._retained_slots, retained_bytes=self._retained_bytes
         )
+        if self._shrink_through is not None:
+            tail_bytes = min(self._retained_bytes, SHRUNK_TAIL_BYTES)
+            target = self._store.compaction_target(
+                self._shrink_through, retained_slots=self._retained_slots, retained_bytes=tail_bytes
+            )
+            self._compact_through = max(self._compact_through, target)
+
+    def _shrink(self) -> None:
+        self._shrink_through, self.shrink_problem = None, ""
+        try:
+            self._store.shrink_file()
+        except (StorageFull, Refused) as error:
+            self.shrink_problem = str(error)
+        self.shrinks_ended += 1
+        self.is_shrinking = False
 
     def _compact(self) -> bool:
         """Delete one bounded batch of old log slots.

@@ -6,7 +6,7 @@ implementation (``tests/unit/storage``).
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -15,6 +15,9 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+
+if TYPE_CHECKING:
+    from replog.storage.lmdb.long_readers import LongReader
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -87,6 +90,21 @@ class DurableLog(Protocol):
     def is_nearly_full(self) -> bool:
         """Return whether space is so low that new commands should be refused. Cheap, and safe from any thread."""
 
+    def is_exhausted(self) -> bool:
+        """Return whether even commands that free space should be refused. Cheap, and safe from any thread."""
+
+    @property
+    def long_reader(self) -> LongReader | None:
+        """The open read transaction that makes the file grow, as of the last check for space; or None."""
+
+    def shrink_file(self) -> bool:
+        """Return the file's free pages to the disk by replacing it. Return False if that would gain too little.
+
+        Raises:
+            StorageFull, Refused: The file cannot be replaced now, and the log is unchanged.
+            StorageError: The outcome is unknown. The process must exit.
+        """
+
     def is_short(self) -> bool:
         """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers.
 
@@ -99,7 +117,7 @@ class DurableLog(Protocol):
 
     @property
     def free_bytes(self) -> int:
-        """The bytes in the log file that are free for reuse; the file never shrinks.
+        """The bytes in the log file that are free for reuse, and that ``shrink_file`` returns to the disk.
 
         Reads a few pages. The value is only for monitoring, so it is 0 if the read fails.
         """

@@ -14,24 +14,31 @@ After a failed transaction the store refuses all writes. A failed fsync must nev
 
 from __future__ import annotations
 
+import os
 import threading
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import lmdb
 import msgspec
 
-from replog.errors import Damaged
+from replog.errors import Damaged, Refused, StorageFull
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
+from replog.process.operating_system import free_disk_bytes
+from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.fail_stop import Failure
-from replog.storage.lmdb.environment import DATA_FILE, begin_reading
+from replog.storage.files.preallocation import format_mib, is_disk_full_error
+from replog.storage.lmdb.environment import DATA_FILE, begin_reading, replace_data_file
+from replog.storage.lmdb.long_readers import LongReader
 
+from .compaction import COPY_BYTES_MAX, discard_copy, write_copy
 from .environment import LogEnvironment, open_log_environment
 from .interface import Identity
 from .records import (
@@ -136,12 +143,15 @@ class LmdbLogStore:
         self._judged = VerifiedSlots()
         self.failure = Failure()
         self._commits = 0
+        self.before_replacing: Callable[[], None] = lambda: None
+        """Called before ``shrink_file`` replaces the file. If it raises ``OSError``, the file stays."""
 
     @classmethod
     def open(cls, path: Path, expected: Identity | None, limits: LogLimits | None = None) -> LmdbLogStore:
         """Check and open the log in the directory ``path``. Raises ``StorageError``."""
         limits = limits or LogLimits()
         opened = open_log_environment(path, expected, map_step_bytes=limits.map_step_bytes)
+        discard_copy(path)
         try:
             return cls(path, opened, limits)
         except BaseException:
@@ -281,8 +291,8 @@ class LmdbLogStore:
         """Return the slot to compact through now, given that compaction is allowed up to ``through``.
 
         If the log exceeds ``retained_bytes``, the oldest slots are deleted. Slots beyond ``retained_slots`` are deleted
-        only while the file has few free pages, because the file never shrinks. If disk space is short, each call gives
-        up half of the retained slots.
+        only while the file has few free pages, because the file keeps its size anyway. If disk space is short, each
+        call gives up half of the retained slots.
         """
         before = self.position.compacted_through
         used_bytes, free_bytes = self._space.used_and_free_bytes()
@@ -395,6 +405,65 @@ class LmdbLogStore:
             self._env.reader_check()
 
     # --- disk space and shutdown ---
+
+    def shrink_file(self) -> bool:
+        """Replace the file with a dense copy, and return True. Return False if that would gain too little.
+
+        Raises:
+            StorageFull, Refused: The copy is not made, and the log is unchanged.
+            StorageError: The outcome is unknown, and the store refuses further writes.
+        """
+        self.failure.refuse()
+        data_path, live_bytes = self.path / DATA_FILE, self._space.used_and_free_bytes()[0]
+        if self.file_bytes - live_bytes < max(MIB, live_bytes // 4):
+            return False
+        if live_bytes > COPY_BYTES_MAX:
+            raise Refused(
+                f"{data_path} is not compacted, because it must keep {format_mib(live_bytes)} of slots that the state, "
+                "the archive or a member has not stored yet. Compact again when `replog status` shows that they have."
+            )
+        try:
+            copy_path = write_copy(self.path, self._env, self._slots, self.position)
+            self.before_replacing()
+        except (OSError, lmdb.Error) as error:
+            discard_copy(self.path)
+            raise self._copy_error(error, live_bytes + MIB) from error
+        old_descriptor = self._space.descriptor
+        try:
+            with self._map_lock:
+                self._env.close()
+                replace_data_file(copy_path, data_path)
+                fsync_directory(self.path)
+                opened = open_log_environment(self.path, self.identity, map_step_bytes=self._limits.map_step_bytes)
+                self._env, self._slots, self.position = opened.env, opened.slots, opened.position
+                self._space.attach(opened.env, opened.slots)
+            os.close(old_descriptor)  # frees the old file's blocks, which is slow, so readers are not locked out
+        except BaseException as error:
+            raise self.failure.of(data_path, error) from error
+        discard_copy(self.path)
+        return True
+
+    def _copy_error(self, error: Exception, need_bytes: int) -> StorageFull | Refused:
+        disk_bytes = free_disk_bytes(self.path)
+        if not is_disk_full_error(error) and disk_bytes >= need_bytes:
+            return Refused(f"{self.path}: the copy can't be written: {error}. The log is unchanged; check the disk.")
+        return StorageFull(
+            f"{self.path / DATA_FILE}: compaction needs {format_mib(need_bytes)} for a copy, and "
+            f"{format_mib(disk_bytes)} are free. The log is unchanged. Free that much, then compact again."
+        )
+
+    def share_disk(self, state_spare_bytes: Callable[[], int]) -> None:
+        """Count the reusable space inside a state file on the same disk when judging whether the disk is full."""
+        self._space.state_spare_bytes = state_spare_bytes
+
+    @property
+    def long_reader(self) -> LongReader | None:
+        """The open read transaction that makes the file grow, as of the last check for space; or None."""
+        return self._space.readers.reader
+
+    def is_exhausted(self) -> bool:
+        """Return whether space is so low that even commands that free space should be refused."""
+        return self._space.is_exhausted()
 
     def is_nearly_full(self) -> bool:
         """Return whether space is so low that new commands should be refused."""

@@ -184,6 +184,18 @@ class MemoryLogStore:
         """Return False, because the in-memory log never runs out of space."""
         return False
 
+    def is_exhausted(self) -> bool:
+        """Return False, because the in-memory log never runs out of space."""
+        return False
+
+    @property
+    def long_reader(self) -> None:
+        """Always None, because this store has no file."""
+
+    def shrink_file(self) -> bool:
+        """Return False, because this store has no file."""
+        return False
+
     def is_short(self) -> bool:
         """Return whether space is low enough to compact early. For the in-memory log this equals ``is_nearly_full``."""
         return self.is_nearly_full()

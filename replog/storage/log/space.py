@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,14 +23,18 @@ from attrs.validators import ge, instance_of, optional
 
 from replog.errors import AddressSpaceFull, StorageError, StorageFull
 from replog.paxos.option_validation import with_type_checks
-from replog.process.operating_system import fsync, has_volatile_drive_cache
+from replog.process.operating_system import free_disk_bytes, fsync, has_volatile_drive_cache
+from replog.storage.files.file_systems import is_copy_on_write, usable_bytes
 from replog.storage.files.preallocation import DISK_FULL, allocate_blocks, can_allocate
 from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, whole_pages
+from replog.storage.lmdb.long_readers import ReaderWatch
 
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024
 """A generous allowance for the branch and metadata pages that every transaction rewrites."""
 _ALLOCATION_BYTES: Final = MIB // 4
+_OWN_SHARE: Final = 16
+"""The log itself must be able to write one part in this many of the reserve."""
 
 
 @attrs.frozen(kw_only=True, field_transformer=with_type_checks)
@@ -43,13 +48,20 @@ class LogLimits:
     map_step_bytes: int = attrs.field(default=64 * MIB, validator=ge(MIB))
     """The log's memory map grows by this much at a time, or by a quarter of its size if that is more."""
     reserve_bytes: int = attrs.field(default=64 * MIB, validator=ge(0))
-    """With less free space than this, the node refuses new commands until 1.25 times as much is free."""
+    """With less room than this for the log or the state, the node accepts only commands that free space, until there is
+    1.25 times as much. Free pages inside the files count as room.
+    """
     bytes_max: int | None = attrs.field(default=None, validator=optional(ge(4 * MIB)))
     """The size limit of the log file, excluding the journal. If None, only the disk limits it."""
     recover_bytes_max: int = attrs.field(default=256 * MIB, validator=ge(0))
     """How many bytes of the newest committed records are verified at startup. A background scrub checks the rest."""
     journal: bool = attrs.field(default=True, validator=instance_of(bool))
     """Whether writes go to an 8 MiB write-ahead journal first, which needs one fsync per commit instead of two."""
+
+    @property
+    def effective_reserve_bytes(self) -> int:
+        """``reserve_bytes``, but at most a quarter of ``bytes_max``."""
+        return self.reserve_bytes if self.bytes_max is None else min(self.reserve_bytes, self.bytes_max // 4)
 
 
 class LogSpace:
@@ -58,19 +70,28 @@ class LogSpace:
     def __init__(
         self, env: lmdb.Environment, slots: Any, data_path: Path, limits: LogLimits, map_lock: threading.Lock
     ) -> None:
-        self._env = env
-        self._slots = slots
         self._data_path = data_path
         self._limits = limits
         self._map_lock = map_lock
-        self._descriptor = os.open(data_path, os.O_RDWR | os.O_CLOEXEC)
+        self._reserve_bytes = limits.effective_reserve_bytes
+        self._is_copy_on_write = is_copy_on_write(data_path)
+        self._is_nearly_full = False
+        self.state_spare_bytes: Callable[[], int] = int
+        """Returns the space inside the state file that new rows can use, if that file is on the same disk."""
+        self.attach(env, slots)
+
+    def attach(self, env: lmdb.Environment, slots: Any) -> None:
+        """Start accounting for a newly opened log file. The caller closes the descriptor of the previous one."""
+        self._env = env
+        self._slots = slots
+        self.readers = ReaderWatch()
+        self._descriptor = os.open(self._data_path, os.O_RDWR | os.O_CLOEXEC)
         info = env.info()
         self._page_size: int = env.stat()["psize"]
         self._map_bytes: int = info["map_size"]
         self._file_bytes = os.fstat(self._descriptor).st_size
         self._spare_bytes = 0
         self._reserved_bytes = 0
-        self._is_nearly_full = False
         self._is_refused = False
         """Whether the last allocation failed. If so, a quota may apply and the reported free space is unreliable."""
 
@@ -147,37 +168,49 @@ class LogSpace:
         self.grow_map(self._map_bytes + 1)
 
     def is_nearly_full(self) -> bool:
-        """Return whether space is so low that new commands should be refused. Cheap enough to call every second."""
-        left_bytes, reserve = self.left_bytes(), self._reserve_bytes
-        self._is_nearly_full = left_bytes < (reserve * 5 // 4 if self._is_nearly_full else reserve)
+        """Return whether space is so low that new commands should be refused. Cheap enough to call every second.
+
+        Free pages in the state file count towards most of the reserve: the state will not take the disk space that is
+        left, and the log needs little when it is compacted early. They are no help against the log's own quota.
+        """
+        wanted = self._reserve_bytes * 5 // 4 if self._is_nearly_full else self._reserve_bytes
+        credit = min(self.state_spare_bytes(), wanted - wanted // _OWN_SHARE)
+        self._is_nearly_full = self.left_bytes(credit) < wanted
         return self._is_nearly_full
+
+    def is_exhausted(self) -> bool:
+        """Return whether the emergency reserve is used up too, so that even commands that free space are refused."""
+        return self.left_bytes() < self._reserve_bytes // (2 * _OWN_SHARE)
 
     def is_short(self) -> bool:
         """Return whether disk space is below twice the emergency reserve, so that the log should be compacted early."""
         return self.left_bytes() < 2 * self._reserve_bytes
 
-    @property
-    def _reserve_bytes(self) -> int:
-        quota = self._limits.bytes_max
-        return self._limits.reserve_bytes if quota is None else min(self._limits.reserve_bytes, quota // 4)
+    def left_bytes(self, credit_bytes: int = 0) -> int:
+        """Return the writable space: free disk or quota, plus preallocated space, plus half of the reusable pages.
 
-    def left_bytes(self) -> int:
-        """Return the writable space: free disk or quota, plus preallocated space, plus half of the free pages."""
-        outside = self._disk_bytes()
+        ``credit_bytes`` counts as free disk space.
+        """
+        disk_bytes = self._disk_bytes()
+        outside = disk_bytes + credit_bytes
         if self._limits.bytes_max is not None:
             outside = min(outside, max(0, self._limits.bytes_max - self._file_bytes))
         wanted = max(_ALLOCATION_BYTES, self._reserve_bytes)
-        if self._is_refused and outside >= wanted:
+        if self._is_refused and min(outside, disk_bytes) >= wanted:
             is_there_more = can_allocate(self._data_path.parent, self._file_bytes, wanted)
             outside = outside if is_there_more else 0
-        last_bytes = self._last_page_bytes()
-        ahead = max(0, self._file_bytes - last_bytes)
-        return outside + ahead + (last_bytes - self._live_bytes()) // 2
+        with self._map_lock:
+            last_bytes = self._last_page_bytes()
+            self.readers.update(self._env, last_bytes)
+            inside = max(0, self._file_bytes - last_bytes)
+            inside += 0 if self.readers.reader else (last_bytes - self._live_bytes()) // 2
+        return outside + (usable_bytes(inside, disk_bytes) if self._is_copy_on_write else inside)
 
     def used_and_free_bytes(self) -> tuple[int, int]:
         """Return the bytes in live pages and in reusable pages. Safe to call from any thread."""
-        live_bytes = self._live_bytes()
-        return live_bytes, self._last_page_bytes() - live_bytes
+        with self._map_lock:
+            live_bytes = self._live_bytes()
+            return live_bytes, self._last_page_bytes() - live_bytes
 
     def free_bytes(self) -> int:
         """Return the bytes in reusable pages, or 0 if LMDB cannot be read."""
@@ -191,6 +224,11 @@ class LogSpace:
         if has_volatile_drive_cache():
             fsync(self._descriptor, self._data_path)
 
+    @property
+    def descriptor(self) -> int:
+        """The open descriptor of the log file."""
+        return self._descriptor
+
     def close(self) -> None:
         """Close the descriptor of the log file."""
         os.close(self._descriptor)
@@ -200,7 +238,7 @@ class LogSpace:
 
     def _live_bytes(self) -> int:
         """Return the bytes in live pages, excluding the pages of the free list itself."""
-        with self._map_lock, begin_reading(self._env) as transaction:
+        with begin_reading(self._env) as transaction:
             stats = (transaction.stat(self._slots), self._env.stat())
         pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
         return (int(pages) + 2) * self._page_size
@@ -238,7 +276,7 @@ class LogSpace:
         if self._is_blocked_by_reader(2 * need_bytes):
             return False
         ahead_bytes = self._spare_bytes + self._reserved_bytes
-        return self._last_page_bytes() - self._live_bytes() + ahead_bytes >= 2 * need_bytes
+        return self.used_and_free_bytes()[1] + ahead_bytes >= 2 * need_bytes
 
     def _is_blocked_by_reader(self, need_bytes: int) -> bool:
         """Return whether the disk is full while an open read transaction stops LMDB from reusing free pages.
@@ -253,8 +291,7 @@ class LogSpace:
 
     def _disk_bytes(self) -> int:
         """Return the free disk space that ``statvfs`` reports."""
-        disk = os.statvfs(self._data_path)
-        return disk.f_bavail * disk.f_frsize
+        return free_disk_bytes(self._data_path)
 
     def _limit_text(self) -> str:
         if self._limits.bytes_max is None or self._is_refused:

@@ -128,6 +128,16 @@ class LogWriter:
         """Allow compaction up to ``through``. Slots beyond the retention limits are deleted in steps between writes."""
         self._group_commit.request_compaction(through)
 
+    def request_shrink(self, through: Slot) -> None:
+        """Delete most slots up to ``through``, then return the file's free pages to the disk."""
+        self._group_commit.request_shrink(through)
+
+    @property
+    def shrinking(self) -> tuple[bool, int, str]:
+        """Whether the file is being shrunk, how many such requests have ended, and why the last one failed."""
+        group_commit = self._group_commit
+        return group_commit.is_shrinking, group_commit.shrinks_ended, group_commit.shrink_problem
+
     def request_floor(self, through: Slot, membership: Membership, on_installed: Callable[[], None]) -> None:
         """Queue a job that moves the log's compaction point to ``through`` after a snapshot install.
 

@@ -5,6 +5,7 @@ state/
   data.mdb     the state; the file exists only when it is complete
   lock.mdb     LMDB's reader table; removed whenever data.mdb is replaced
   incoming/    a snapshot being received; becomes data.mdb by one rename
+  compacting/  a compacted copy being written; becomes data.mdb by one rename
   fresh/       an empty environment being created; becomes data.mdb by one rename
 ```
 
@@ -40,10 +41,11 @@ from replog.storage.lmdb.environment import (
     open_environment,
     replace_data_file,
 )
+from replog.storage.lmdb.long_readers import oldest_reader
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .errors import StateFile, UnknownFormat, rebuild
-from .rows import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, is_sound
+from .rows import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
 from .space import StateSpace
 from .write_buffer import Row
 
@@ -133,13 +135,16 @@ class StateEnvironment(StateFile):
     The owner's thread calls ``get`` and ``rows``. One other thread at a time calls ``transact`` and ``replace``.
     """
 
-    def __init__(self, path: Path, step_bytes: int, *, is_migrating: bool = False) -> None:
+    def __init__(self, path: Path, step_bytes: int, *, is_migrating: bool = False, reserve_bytes: int = 0) -> None:
         super().__init__(path)
+        self._reserve_bytes = reserve_bytes
         self._is_migrating = is_migrating
         self._step_bytes = step_bytes
         self._lock = threading.Lock()
         self._writing = threading.Lock()
         self._snapshots: set[object] = set()
+        self._refused: tuple[object, ...] = ()
+        """The circumstances of the last transaction that did not fit."""
         self._open()
 
     @classmethod
@@ -171,7 +176,10 @@ class StateEnvironment(StateFile):
             self._env.reader_check()
             self.trees = [self._env.open_db(name, create=False) for name in TREE_NAMES]
             self.position = self._read_position()
-            self._space = StateSpace(self._env, self.trees, self.data_path, self._step_bytes, self._lock)
+            self.space = StateSpace(
+                self._env, self.trees, self.data_path, self._step_bytes, self._lock, self._reserve_bytes
+            )
+            self.space.measure()
         except (lmdb.Error, OSError, Damaged) as error:
             self._env.close()
             raise exhaustion_error(f"{self.data_path} can't be opened", error) or self.damaged(error) from error
@@ -262,6 +270,28 @@ class StateEnvironment(StateFile):
             raise self.damaged_row(DATA, damaged)
         return rows, rows[-1][0] if is_more else None
 
+    def stored_rows(self, tree: int, start: bytes, count: int, bytes_max: int) -> tuple[list[Row], bool]:
+        """Return verified rows from ``start`` on, with their checksums, and whether more may follow.
+
+        Only the writing thread may call this.
+        """
+        rows: list[Row] = []
+        size, has_more = 0, False
+        try:
+            with self._writing, begin_reading(self._env, self.trees[tree]) as transaction:
+                cursor = transaction.cursor()
+                is_there = cursor.set_range(start) if start else cursor.first()
+                for row in cursor.iternext() if is_there else ():
+                    rows.append(row)
+                    size += len(row[1])
+                    if has_more := len(rows) >= count or size >= bytes_max:
+                        break
+        except lmdb.Error as error:
+            raise self.unreadable(error) from error
+        if (damaged := first_damaged(tree, rows)) is not None:
+            raise self.damaged_row(tree, damaged)
+        return rows, has_more
+
     def record(self, key: bytes) -> bytes | None:
         """Return a metadata record from the main tree, or None."""
         with self._lock, begin_reading(self._env) as transaction:
@@ -286,9 +316,11 @@ class StateEnvironment(StateFile):
         size = 0
         try:
             # The transaction pins all pages that it can see, and only this thread changes the root pages.
+            with self._writing:
+                self.space.measure()  # a long reader may have ended
             with self._writing, begin_reading(self._env):
                 rows = records_from(
-                    self._space.read,
+                    self.space.read,
                     self.data_path.stat().st_size,
                     STATE_LAYOUT,
                     TREE_NAMES[tree],
@@ -311,13 +343,14 @@ class StateEnvironment(StateFile):
     @property
     def file_bytes(self) -> int:
         """The size of the state file, including preallocated space."""
-        return self._space.file_bytes
+        return self.space.file_bytes
 
     @property
     def free_bytes(self) -> int:
         """The bytes in reusable pages, or 0 if LMDB cannot be read."""
         try:
-            return self._space.free_bytes()
+            with self._lock:
+                return self.space.free_bytes()
         except (lmdb.Error, StorageError):
             return 0
 
@@ -328,8 +361,12 @@ class StateEnvironment(StateFile):
         leaves = sum(stat["leaf_pages"] + stat["branch_pages"] for stat in stats)
         return min(change_count, int(leaves) + 1) * int(stats[0]["psize"])
 
-    def transact(self, need_bytes: int, work: Callable[[lmdb.Transaction], None]) -> None:
+    def transact(self, need_bytes: int, work: Callable[[lmdb.Transaction], None], *, is_deleting: bool = False) -> None:
         """Run ``work`` in one write transaction, and commit with fsync. ``work`` runs again if the map had to grow.
+
+        Args:
+            need_bytes: An upper bound for the space that the transaction takes.
+            is_deleting: The transaction deletes rows, so it may use more of the emergency reserve.
 
         Raises:
             StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
@@ -337,15 +374,66 @@ class StateEnvironment(StateFile):
         """
         with self._writing:
             self._env.reader_check()  # release the pages pinned by dead processes
-            self._space.prepare(need_bytes, is_map_held=bool(self._snapshots))
-            while True:
-                try:
-                    with self._env.begin(write=True) as transaction:
-                        work(transaction)
-                    self._space.finish_commit()
-                    return
-                except lmdb.MapFullError:
-                    self._space.grow_map_again(is_map_held=bool(self._snapshots))
+            if self.space.prepare(need_bytes, is_map_held=bool(self._snapshots)):
+                while not self._commit(work):
+                    self.space.grow_map_again(is_map_held=bool(self._snapshots))
+            elif self._snapshots or not self._commit_confined(need_bytes, work, is_deleting=is_deleting):
+                raise self.space.full(need_bytes)
+            self.space.measure()
+
+    def _commit(self, work: Callable[[lmdb.Transaction], None]) -> bool:
+        """Run and commit ``work``. Return False, with nothing written, if the memory map is too small."""
+        try:
+            with self._env.begin(write=True) as transaction:
+                work(transaction)
+        except lmdb.MapFullError:
+            return False
+        self.space.finish_commit()
+        return True
+
+    def _commit_confined(self, need_bytes: int, work: Callable[[lmdb.Transaction], None], *, is_deleting: bool) -> bool:
+        """Run and commit ``work`` within the space that the file has or can get. Return False if it does not fit."""
+        with self.space.confined(need_bytes, is_deleting=is_deleting) as file_bytes:
+
+            def circumstances() -> tuple[object, ...]:
+                return need_bytes, file_bytes >> 18, self._env.info()["last_txnid"], oldest_reader(self._env)
+
+            if circumstances() == self._refused:
+                return False  # a large transaction is expensive to try
+            if self._commit(work) or (self._release_recent_pages() and self._commit(work)):
+                return True
+            self._refused = circumstances()
+            return False
+
+    def _release_recent_pages(self) -> bool:
+        """Commit empty transactions, because LMDB does not reuse the pages that the last ones freed."""
+
+        def renumber(transaction: lmdb.Transaction) -> None:
+            stored = bytes(transaction.get(POSITION_KEY, b""))
+            position = decode_position(stored, allow_first_release=self._is_migrating)
+            renumbered = msgspec.structs.replace(position, transaction=transaction.id())
+            transaction.put(POSITION_KEY, encode_checked(renumbered))
+
+        return self._commit(renumber) and self._commit(renumber)
+
+    def punch_holes(self) -> None:
+        """Give the disk blocks of the free pages back to the file system. Raises ``Damaged``."""
+        with self._writing:
+            try:
+                self.space.punch_holes(STATE_LAYOUT)
+            except Damaged as error:
+                raise self.damaged(error) from error
+
+    def release_recent_pages(self) -> None:
+        """Make the pages that the last flushes freed count as free, unless a snapshot is open or there is no space.
+
+        After an exception, the outcome is unknown.
+        """
+        with self._writing:
+            if not self._snapshots:
+                with self.space.confined(0, is_deleting=True):
+                    self._release_recent_pages()
+                self.space.measure()
 
     # --- snapshots ---
 
@@ -365,7 +453,7 @@ class StateEnvironment(StateFile):
 
     def _begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]:
         if not self._snapshots:
-            self._space.reserve(max(ahead_bytes, self._space.file_bytes))
+            self.space.reserve(max(ahead_bytes, self.space.file_bytes))
         transaction = begin_reading(self._env)
         self._snapshots.add(snapshot)
         return transaction
@@ -382,19 +470,33 @@ class StateEnvironment(StateFile):
         ``before_reading`` is called between the old and the new state, while readers are locked out.
         """
         with self._writing:
-            old_space = self._space
-            with self._lock:
-                self._env.close()
-                replace_data_file(data_path, self.data_path)
-                fsync_directory(self.path)
-                before_reading()
-                self._open()
-            old_space.close()  # frees the old file's blocks, which is slow, so readers are not locked out
+            self._replace(data_path, before_reading)
+
+    def replace_unless_read(self, finish: Callable[[], Path]) -> bool:
+        """Replace the file like ``replace``, with the equal copy that ``finish`` closes and returns.
+
+        Returns False, without calling ``finish``, while a snapshot is open.
+        """
+        with self._writing:
+            if self._snapshots:
+                return False
+            self._replace(finish(), lambda: None)
+            return True
+
+    def _replace(self, data_path: Path, before_reading: Callable[[], None]) -> None:
+        old_space = self.space
+        with self._lock:
+            self._env.close()
+            replace_data_file(data_path, self.data_path)
+            fsync_directory(self.path)
+            before_reading()
+            self._open()
+        old_space.close()  # frees the old file's blocks, which is slow, so readers are not locked out
 
     def close(self) -> None:
         """Release the file; reading or writing is an error afterwards."""
         with self._writing, self._lock:
-            self._space.close()
+            self.space.close()
             self._env.close()
 
 

@@ -7,10 +7,13 @@ implementation (``tests/unit/storage``).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from replog.errors import Damaged
 from replog.paxos.ballot import Slot
+
+if TYPE_CHECKING:
+    from replog.storage.lmdb.long_readers import LongReader
 
 from .write_buffer import NO_CHANGES, Changes, Window
 
@@ -26,6 +29,20 @@ FIRST_RELEASE_KEY: Final = b"first release"
 """The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release``)."""
 REPLAYING: Final = b"replaying"
 SWITCHED: Final = b"switched"
+UNLIMITED_BYTES: Final = 2**62
+
+
+class CompactionProgress(NamedTuple):
+    """The result of one compaction step.
+
+    Attributes:
+        is_waiting: The copy is complete, and waits for the open snapshots to close.
+        is_done: The copy has replaced the state file.
+    """
+
+    copied_bytes: int
+    is_waiting: bool = False
+    is_done: bool = False
 
 
 class StateSnapshot(Protocol):
@@ -119,6 +136,22 @@ class StateStore(Protocol):
             StorageError: The outcome is unknown, and the store refuses further writes.
         """
 
+    def merge_refused_flush(self) -> None:
+        """Put the changes of a flush that raised ``StorageFull`` back under the newer ones, for a new ``begin_flush``.
+
+        The merged flush is smaller if the newer changes delete the rows that did not fit.
+        """
+
+    def compact_step(self) -> CompactionProgress:
+        """Do the next step of returning the file's free space to the disk. No row changes, even after a crash.
+
+        Call this on the flushing thread, until the result says that it is done. Flushes may run between the steps.
+
+        Raises:
+            StorageFull, Refused: The compaction is given up, and the state is unchanged.
+            StorageError: The state is corrupt, or its disk failed.
+        """
+
     def end_flush(self) -> None:
         """Release the in-memory copy of the flushed changes. Call this on the owner's thread."""
 
@@ -182,10 +215,26 @@ class StateStore(Protocol):
 
     @property
     def free_bytes(self) -> int:
-        """The bytes in the state file that are free for reuse; the file never shrinks.
+        """The bytes in the state file that are free for reuse, and that a compaction returns to the disk.
 
         Reads a few pages. The value is only for monitoring, so it is 0 if the read fails.
         """
+
+    @property
+    def room_bytes(self) -> int:
+        """How much more the state can store, in its file and on its disk. Unflushed changes are not deducted."""
+
+    @property
+    def reserve_bytes(self) -> int:
+        """The room below which the node accepts only commands that free space."""
+
+    @property
+    def long_reader(self) -> LongReader | None:
+        """The open read transaction that makes the file grow, or None. Only for monitoring."""
+
+    @property
+    def is_bloated_by_reader(self) -> bool:
+        """Whether another process's reader has grown the file so much that a compaction should detach it."""
 
     def close(self) -> None:
         """Close the store's files. Unflushed changes are lost."""

@@ -14,7 +14,7 @@ is written, so that flush may be retried.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -22,64 +22,25 @@ from typing import Final
 
 import lmdb
 
-from replog.errors import AddressSpaceFull, Damaged, Lacking, ReplogError, StorageError, StorageFull
+from replog.errors import AddressSpaceFull, Damaged, Lacking, Refused, ReplogError, StorageError, StorageFull
 from replog.paxos.ballot import Slot
 from replog.process.resources import lacking
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.fail_stop import Failure
-from replog.storage.files.preallocation import exhaustion_error
+from replog.storage.files.preallocation import DISK_FULL, exhaustion_error, format_mib, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE, replace_data_file
+from replog.storage.lmdb.long_readers import DETACHED_BYTES, LongReader
 from replog.storage.lmdb.page_cache import settle
 
-from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, put_position, remove_directory
+from .compaction import COMPACTING_FOLDER, Repacking, StateCompaction, discard_copy, is_copy_tight
+from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, remove_directory
+from .flush import write_changes
+from .interface import UNLIMITED_BYTES, CompactionProgress
 from .range_snapshot import LmdbRangeSnapshot
-from .rows import DATA, RECORDS, SUM_BYTES, seal_all
+from .rows import DATA, RECORDS
 from .snapshot_receiver import ReceivedSnapshot
 from .snapshot_stream import LmdbStateSnapshot, bare_stream
 from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, merge_buffered, scan_by_windows
-
-_SORT_RUN: Final = 4096
-"""The number of keys sorted and stored at a time. Sorting holds the GIL, which would block the event loop."""
-_ROW_OVERHEAD_BYTES: Final = 16 + SUM_BYTES
-
-
-def write_changes(environment: StateEnvironment, changes: tuple[Changes, Changes], applied_through: Slot) -> None:
-    """Durably write the changed data, the changed records and ``applied_through`` in one transaction.
-
-    Raises:
-        StorageFull, AddressSpaceFull: There is no space. Nothing was written, and the call may be retried.
-        Exception: After any other error, the outcome is unknown.
-    """
-
-    def write(transaction: lmdb.Transaction) -> None:
-        for tree, (handle, pairs) in enumerate(zip(environment.trees, changes, strict=True)):
-            for puts, deletes in _runs(pairs):
-                if puts:
-                    transaction.cursor(handle).putmulti(seal_all(tree, puts))
-                for key in deletes:
-                    transaction.delete(key, db=handle)
-        position = environment.position
-        put_position(transaction, position.store, applied_through, position.installed_through)
-
-    environment.transact(_need_bytes(environment, changes), write)
-
-
-def _need_bytes(environment: StateEnvironment, changes: tuple[Changes, Changes]) -> int:
-    """Return an upper bound for a flush's disk space: the rewritten pages, plus twice the size of the new data."""
-    new_bytes = sum(sum(map(len, pairs)) + sum(map(len, filter(None, pairs.values()))) for pairs in changes)
-    count = sum(map(len, changes))
-    return 2 * (new_bytes + count * _ROW_OVERHEAD_BYTES) + environment.leaf_bytes_at_most(count)
-
-
-def _runs(pairs: Changes) -> Iterator[tuple[list[Row], list[bytes]]]:
-    """Yield the rows to store and the keys to delete, in sorted batches of bounded size."""
-    keys = list(pairs)
-    for first in range(0, len(keys), _SORT_RUN):
-        run = sorted(keys[first : first + _SORT_RUN])
-        puts = [(key, value) for key in run if (value := pairs[key]) is not None]
-        deletes = [key for key in run if pairs[key] is None] if len(puts) < len(run) else []
-        yield puts, deletes
-
 
 _MIB: Final = 2**20
 _SNAPSHOT_HEADROOM_BYTES: Final = 4 * 1024 * _MIB
@@ -107,21 +68,26 @@ class LmdbStateStore:
         self._received: ReceivedSnapshot | None = None
         self._snapshots: set[LmdbStateSnapshot | LmdbRangeSnapshot] = set()
         self._failure = Failure()
+        self._repacking: Repacking | None = None
+        self._compaction: StateCompaction | None = None
+        self._compaction_error: ReplogError | None = None
+        """Why a flush ended the compaction. The next ``compact_step`` raises it."""
 
     @classmethod
-    def open(cls, path: Path, *, map_step_bytes: int = 64 * _MIB) -> LmdbStateStore:
+    def open(cls, path: Path, *, map_step_bytes: int = 64 * _MIB, reserve_bytes: int = 0) -> LmdbStateStore:
         """Open the state in the directory ``path``, creating an empty one if there is none.
 
         An empty state is safe: the node rebuilds it from its log or from a peer's snapshot.
 
         Args:
             map_step_bytes: How much the memory map grows at a time.
+            reserve_bytes: The node's emergency reserve. The state leaves a quarter of it free for the log.
 
         Raises:
             Damaged: The file is truncated or structurally corrupt. The message names it and the next step.
             StorageError: The file cannot be opened, read, created or fsynced.
         """
-        return cls(_open_environment(path, map_step_bytes), map_step_bytes)
+        return cls(_open_environment(path, map_step_bytes, reserve_bytes), map_step_bytes)
 
     def _forget_changes(self) -> None:
         """Discard all buffered changes."""
@@ -228,13 +194,29 @@ class LmdbStateStore:
         if through is None or self._is_flushed:
             return
         try:
-            write_changes(self._environment, (self._data_flushing.pairs, self._records_flushing.whole()), through)
+            changes = self._data_flushing.pairs, self._records_flushing.whole()
+            write_changes(self._environment, changes, through)
         except (StorageFull, AddressSpaceFull):
             raise
         except BaseException as error:
             raise self._fail(error) from error
         self._durable_through = through
         self._is_flushed = True
+        if self._compaction is not None:
+            try:
+                self._compaction.mirror(changes, through)
+            except (ReplogError, lmdb.Error, OSError) as error:
+                self._compaction_error = self._give_up_compaction(error)
+
+    def merge_refused_flush(self) -> None:
+        """Put the changes of a refused flush back under the newer ones, for a new ``begin_flush``."""
+        assert self._flushing_through is not None, "no flush was begun"
+        assert not self._is_flushed, "the flush was not refused"
+        data, records = self._data_flushing.pairs, self._records_flushing.whole() | self._records.pairs
+        data.update(self._data.pairs)
+        self._forget_changes()
+        self._data.pairs.update(data)
+        self._records.pairs.update(records)
 
     def end_flush(self) -> None:
         """Release the in-memory copy of the flushed changes."""
@@ -255,6 +237,14 @@ class LmdbStateStore:
         except (lmdb.Error, OSError) as error:
             lack = lacking(f"{self._environment.path / INCOMING_FOLDER}: a state can't be received", error)
             raise lack or self._fail(error) from error
+        except StorageFull as error:
+            stored_bytes = self._received.durable_bytes if self._received is not None else 0
+            raise StorageFull(
+                f"{self._environment.path / INCOMING_FOLDER}: no space to receive a snapshot after "
+                f"{format_mib(stored_bytes)} ({DISK_FULL}). It needs the size of the sender's live state, beside this "
+                f"node's {format_mib(self.file_bytes)}; `replog status` shows how much is missing. Free that much "
+                "or run `replog compact`; the node retries by itself."
+            ) from error
 
     def _fail(self, error: BaseException) -> ReplogError:
         """Record a write failure, which blocks all further writes, and return the exception to raise."""
@@ -276,6 +266,75 @@ class LmdbStateStore:
         if next_key is None:
             return (bytes((RECORDS,)) if tree == DATA else b""), damaged
         return bytes((tree,)) + next_key, damaged
+
+    # --- compaction ---
+
+    def compact_step(self) -> CompactionProgress:
+        """Do the next step of a compaction, which this call begins if none is in progress.
+
+        Raises:
+            StorageFull, Refused: The compaction is given up, and the state is unchanged.
+            StorageError: The state is corrupt, or its disk failed.
+        """
+        self._failure.refuse()
+        given_up, self._compaction_error = self._compaction_error, None
+        if given_up is not None:
+            raise given_up
+        row_bytes = 0 if self._compaction is not None else self._make_room_for_copy()
+        if self._repacking is not None:
+            return CompactionProgress(row_bytes)
+        try:
+            compaction = self._compaction or StateCompaction(self._environment, self._step_bytes, row_bytes)
+            self._compaction = compaction
+            if not compaction.is_copied:
+                compaction.copy_step(self._durable_through)
+                return CompactionProgress(compaction.copied_bytes)
+        except Damaged:
+            raise
+        except (ReplogError, lmdb.Error, OSError) as error:
+            raise self._give_up_compaction(error) from error
+        try:
+            if not self._environment.replace_unless_read(compaction.finish):
+                return CompactionProgress(compaction.copied_bytes, is_waiting=True)
+            self._compaction = None
+            remove_directory(self._environment.path / COMPACTING_FOLDER)
+        except BaseException as error:
+            raise self._fail(error) from error
+        return CompactionProgress(compaction.copied_bytes, is_done=True)
+
+    def _make_room_for_copy(self) -> int:
+        """Do one step of freeing pages before a compaction. Return the size of the rows that it has seen."""
+        environment = self._environment
+        try:
+            repacking = self._repacking or (Repacking(environment) if is_copy_tight(environment) else None)
+            if repacking is not None:
+                repacking.step(self._durable_through)
+            self._repacking = None if repacking is None or repacking.is_done else repacking
+            if self._repacking is None:
+                environment.release_recent_pages()
+        except Damaged:
+            raise
+        except BaseException as error:
+            raise self._fail(error) from error
+        return repacking.row_bytes if repacking is not None else 0
+
+    def _give_up_compaction(self, error: Exception) -> ReplogError:
+        """Delete the copy after ``error``, which has not affected the state, and return the error to report."""
+        compaction = self._compaction
+        self._discard_compaction()
+        if compaction is not None and (isinstance(error, StorageFull) or is_disk_full_error(error)):
+            return compaction.no_space()
+        if isinstance(error, StorageFull):
+            return error
+        folder = self._environment.path / COMPACTING_FOLDER
+        return Refused(f"{folder}: the copy can't be written, and the state is unchanged: {error}")
+
+    def _discard_compaction(self) -> None:
+        compaction, self._compaction, self._repacking = self._compaction, None, None
+        with suppress(OSError, lmdb.Error):  # the next start deletes what is left
+            if compaction is not None:
+                compaction.close()
+            discard_copy(self._environment)
 
     # --- snapshots ---
 
@@ -380,6 +439,7 @@ class LmdbStateStore:
             raise self._fail(error) from error
         self._durable_through = self._environment.position.applied_through
         self._drop_received()
+        self._discard_compaction()
 
     def _drop_received(self) -> None:
         self._close_received()
@@ -405,15 +465,46 @@ class LmdbStateStore:
         """The bytes in the state file that are free for reuse."""
         return self._environment.free_bytes
 
+    @property
+    def spare_bytes(self) -> int:
+        """The space inside the state file that new rows can use. Safe to read from any thread."""
+        return self._environment.space.spare_bytes
+
+    @property
+    def room_bytes(self) -> int:
+        """How much more the state can store, in its file and on its disk."""
+        try:
+            return self._environment.space.room_bytes()
+        except OSError:  # the next write reports a failed disk or a missing file
+            return UNLIMITED_BYTES
+
+    @property
+    def reserve_bytes(self) -> int:
+        """The room below which the node accepts only commands that free space."""
+        return self._environment.space.reserve_bytes
+
+    @property
+    def long_reader(self) -> LongReader | None:
+        """The open read transaction that makes the file grow, or None."""
+        return self._environment.space.readers.reader
+
+    @property
+    def is_bloated_by_reader(self) -> bool:
+        """Whether another process's reader has grown the file by more than a compacted copy takes."""
+        reader, live_bytes = self.long_reader, self._environment.space.live_bytes
+        return reader is not None and reader.is_other_process and reader.grown_bytes >= max(DETACHED_BYTES, live_bytes)
+
     def close(self) -> None:
         """Close the store and its snapshots. No other thread may be using the store."""
         for snapshot in list(self._snapshots):
             snapshot.close()
         self._close_received()
+        if self._compaction is not None:
+            self._discard_compaction()
         self._environment.close()
 
 
-def _open_environment(path: Path, step_bytes: int) -> StateEnvironment:
+def _open_environment(path: Path, step_bytes: int, reserve_bytes: int) -> StateEnvironment:
     """Clean up and fsync what an earlier process left in ``path``, then open the state, creating it if absent."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -421,7 +512,8 @@ def _open_environment(path: Path, step_bytes: int) -> StateEnvironment:
         if not (path / DATA_FILE).exists():
             _make_empty(path, step_bytes)
         settle(path / DATA_FILE, is_lmdb=True)
-        environment = StateEnvironment(path, step_bytes)
+        environment = StateEnvironment(path, step_bytes, reserve_bytes=reserve_bytes)
+        discard_copy(environment)
         ReceivedSnapshot.clean(path / INCOMING_FOLDER, environment.position.applied_through, step_bytes)
     except (OSError, lmdb.Error) as error:
         raise exhaustion_error(f"{path} can't be opened", error) or StorageError(

@@ -15,6 +15,7 @@ import msgspec
 from replog.errors import Damaged
 from replog.paxos.ballot import BEFORE_LOG, Slot
 
+from .interface import UNLIMITED_BYTES, CompactionProgress
 from .write_buffer import NO_CHANGES, Changes, Window
 
 Pairs = dict[bytes, bytes]
@@ -110,6 +111,9 @@ class MemoryStateStore:
         self.installed_through = BEFORE_LOG
         self._receiving = b""
         self._received = bytearray()
+        self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        """A simulation sets these to imitate a small disk and a stalled reader."""
+        self.long_reader = None
         self._restore()
 
     def _restore(self) -> None:
@@ -121,6 +125,7 @@ class MemoryStateStore:
         self._flushing_records: dict[bytes, bytes | None] = {}
         self._flushing_through: Slot | None = None
         self._is_flushed = False
+        self._compacted_rows = 0
 
     def crash(self) -> None:
         """Simulate a crash by discarding all changes since the last completed flush."""
@@ -209,6 +214,21 @@ class MemoryStateStore:
         self._durable.applied_through = self._flushing_through
         self._is_flushed = True
 
+    def merge_refused_flush(self) -> None:
+        """Put the frozen changes back under the newer ones, for a new ``begin_flush``."""
+        assert not self._is_flushed, "the flush was not refused"
+        self._dirty_data, self._flushing_data = self._flushing_data | self._dirty_data, {}
+        self._dirty_records, self._flushing_records = self._flushing_records | self._dirty_records, {}
+        self._flushing_through = None
+
+    def compact_step(self) -> CompactionProgress:
+        """Count a few more rows as copied, so that a compaction takes several steps. There is no space to return."""
+        self._compacted_rows = rows = 2 * self._compacted_rows + 1
+        if rows <= len(self._durable.data):
+            return CompactionProgress(rows)
+        self._compacted_rows, self.is_bloated_by_reader = 0, False
+        return CompactionProgress(rows, is_done=True)
+
     def end_flush(self) -> None:
         """Release the in-memory copy of the flushed changes."""
         assert self._is_flushed or self._flushing_through is None, "end_flush() was called before flush() completed"
@@ -261,6 +281,9 @@ class MemoryStateStore:
         self.installed_through = applied_through
         self._receiving = b""
         self._received = bytearray()
+        self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        """A simulation sets these to imitate a small disk and a stalled reader."""
+        self.long_reader = None
         self._restore()
 
     def _whole_snapshot(self, applied_through: Slot) -> _Durable:

@@ -12,6 +12,7 @@ from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submissions import Commands, OpenSession, session_key
 from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.errors import StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.address_book import Route
 from replog.node.interface.authorization import ALL_ROLES, Role
@@ -23,7 +24,7 @@ from replog.node.interface.events import (
     SlotsRead,
     StateJobDone,
 )
-from replog.node.interface.jobs import Job
+from replog.node.interface.jobs import Flush, Job
 from replog.node.interface.ports import Ports
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.settings import NodeOptions
@@ -87,9 +88,11 @@ class DrivenNode:
         self.said: list[tuple[NodeId, Message]] = []
         self.held: list[Job] | None = None
         """The state jobs that are in flight while jobs are held."""
+        self.is_state_full = False
         self.is_alone = False
         """Whether the node is partitioned from all its peers."""
         self.is_log_short = False
+        self.shrunk_through: Slot | None = None
         self._cluster = cluster
         origin = Origin(
             node=number,
@@ -139,6 +142,9 @@ class DrivenNode:
     def compact(self, through: Slot) -> None:
         """Report that the log always has free space."""
 
+    def shrink(self, through: Slot) -> None:
+        self.shrunk_through = through
+
     def is_short(self) -> bool:
         return self.is_log_short
 
@@ -151,6 +157,8 @@ class DrivenNode:
     def perform(self, job: Job) -> None:
         if self.held is not None:
             self.held.append(job)
+        elif self.is_state_full and isinstance(job, Flush):
+            self.driver.put(StateJobDone(job, None, StorageFull("no space")))
         else:
             self.driver.put(StateJobDone(job, job.perform(self.store), None))
 

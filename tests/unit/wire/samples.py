@@ -39,6 +39,7 @@ from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ChangeMembersRequest,
     ClientMessage,
+    CompactRequest,
     Entries,
     FetchState,
     Follow,
@@ -129,6 +130,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     WatchStart(7, b"flags/", 70_000, b"d" * 8),
     WatchNext(7),
     WatchCancel(7),
+    CompactRequest(7, is_log=True),
 ]
 
 NODE_MESSAGES: list[NodeMessage] = [

@@ -19,7 +19,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -36,6 +36,9 @@ from .file import Journal
 from .format import Ring, decode_body, encode_body
 from .interface import BackingLog, JournalFile
 from .recovery import OpenedJournal, open_journal
+
+if TYPE_CHECKING:
+    from replog.storage.lmdb.long_readers import LongReader
 
 
 class Overlay:
@@ -85,7 +88,8 @@ class JournaledLogStore:
         log: The store behind the journal. Closing this store closes it too.
         is_wanted: Whether to write a journal. An existing journal is replayed either way.
         clock: Returns seconds, for scheduling checkpoints.
-        on_begun: Called after this process's first LMDB transaction, before any other write.
+        on_begun: Called after this process's first LMDB transaction, before any other write, and again after
+            the LMDB file is replaced.
 
     Raises:
         StorageError: The journal is needed but unusable (see ``open_journal``).
@@ -295,6 +299,23 @@ class JournaledLogStore:
     def is_nearly_full(self) -> bool:
         """Return whether space is so low that new commands should be refused."""
         return self.log.is_nearly_full()
+
+    def is_exhausted(self) -> bool:
+        """Return whether space is so low that even commands that free space should be refused."""
+        return self.log.is_exhausted()
+
+    @property
+    def long_reader(self) -> LongReader | None:
+        """The open read transaction that makes the LMDB file grow, or None."""
+        return self.log.long_reader
+
+    def shrink_file(self) -> bool:
+        """Checkpoint (J17), then replace the LMDB file with a dense copy by ``LmdbLogStore.shrink_file``."""
+        self.checkpoint()
+        is_replaced = self.log.shrink_file()
+        if is_replaced:
+            self._on_begun()
+        return is_replaced
 
     def is_short(self) -> bool:
         """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers."""

@@ -27,6 +27,7 @@ from replog.wire.client_messages import (
     ChangeMembersAnswer,
     ChangeMembersRequest,
     ClientMessage,
+    CompactRequest,
     FetchState,
     Follow,
     NodeMessage,
@@ -72,6 +73,7 @@ def test_every_kind_of_message_has_its_role() -> None:
         TransferRequest: ADMIN,
         ChangeMembersRequest: ADMIN,
         UpgradeRequest: ADMIN,
+        CompactRequest: ADMIN,
         Ping: Role.ANYBODY,
     }
     assert expected.keys() == set(get_args(ClientMessage))

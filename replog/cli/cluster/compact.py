@@ -1,0 +1,107 @@
+"""``replog compact``: return the free space inside the nodes' files to the disk."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from cyclopts import Parameter
+
+from replog.cli_kit.console import shown
+from replog.cli_kit.exit_codes import ExitCode
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli_kit.printing import note, print_json, print_text
+from replog.errors import ConfigError, Refused
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from replog.client.admin.compaction import CompactionResult
+    from replog.wire.status import NodeStatus
+
+
+def compact(
+    directory: Path | None = None,
+    /,
+    *,
+    node: Annotated[tuple[str, ...], Parameter(negative="", metavar="NODE")] = (),
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 60.0,
+    json: AsJson = False,
+) -> int:
+    """Return the space of deleted data to the disk (defragment), one node at a time, while the cluster serves.
+
+    Each node copies its live rows into a new file, and deletes old log slots except those that the archive lacks. It
+    needs no more room than its live data, and the free pages in its files count. A crash or Ctrl-C loses nothing. The
+    timeout limits how long a node may make no progress. Exits with code 4 if a node was not compacted.
+
+    Example: `replog compact --endpoints 10.0.0.1:7101`
+
+    Args:
+        directory: Compact the data directory of a stopped node instead.
+        node: Compact only this node. May be repeated.
+    """
+    import attrs
+    import trio
+
+    from replog.cli.support.progress import bytes_progress
+
+    report = (lambda _result: None) if json else _print_result
+    if directory is None:
+        results = trio.run(partial(_compact_cluster, endpoints, node, timeout, report))
+    elif node:
+        raise ConfigError("specify either a data directory or --node, not both.")
+    else:
+        from replog.backup.offline_compaction import compact_directory
+
+        with bytes_progress("compacting") as progress:
+            results = [compact_directory(directory, progress)]
+        report(results[0])
+    if json:
+        print_json({"nodes": [attrs.asdict(result) for result in results]})
+    return ExitCode.REFUSED if any(result.problems for result in results) else ExitCode.OK
+
+
+async def _compact_cluster(
+    endpoints: tuple[str, ...], wanted: tuple[str, ...], timeout_s: float, report: Callable[[CompactionResult], None]
+) -> list[CompactionResult]:
+    """Compact the members in turn, the leader last."""
+    from replog.cli.support.progress import bytes_progress
+    from replog.client.admin.compaction import CompactionResult, compact_node
+    from replog.client.admin.requests import ask_cluster
+
+    statuses = await ask_cluster(endpoints, timeout=min(timeout_s, 5.0))
+    members = max(statuses.values(), key=lambda status: status.membership_version).members
+    if unknown := [name for name in wanted if name not in members]:
+        raise Refused(f"{', '.join(map(shown, unknown))} is not a member; the members are {', '.join(members)}.")
+    answering = {status.node: (address, status) for address, status in statuses.items()}
+    leaders = {status.node for status in statuses.values() if status.role == "leader"}
+    results: list[CompactionResult] = []
+    for name in sorted(dict.fromkeys(wanted or members), key=lambda name: name in leaders):
+        if name in answering:
+            with bytes_progress(f"compacting {name}") as progress:
+                on_progress = partial(_show_progress, progress)
+                results.append(await compact_node(*answering[name], timeout_s=timeout_s, on_progress=on_progress))
+        else:
+            problem = "it does not answer; start it and compact again, or run `replog compact DIRECTORY` on its host."
+            results.append(CompactionResult(node=name, problems=[problem]))
+        report(results[-1])
+    return results
+
+
+def _show_progress(progress: Callable[[int, int], None], status: NodeStatus) -> None:
+    if status.compaction is not None and "state" in status.compaction.running:
+        progress(status.compaction.copied_bytes, status.state_bytes - status.state_free_bytes)
+
+
+def _print_result(result: CompactionResult) -> None:
+    from replog.cli.support.status_table import format_bytes
+
+    if result.state_bytes:
+        print_text(
+            f"{result.node}: state {format_bytes(result.state_bytes_before)} -> {format_bytes(result.state_bytes)}, "
+            f"log {format_bytes(result.log_bytes_before)} -> {format_bytes(result.log_bytes)}"
+        )
+    for problem in result.problems:
+        note(("error:", "bold red"), f" {result.node}: {shown(problem)}")

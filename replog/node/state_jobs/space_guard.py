@@ -1,0 +1,94 @@
+"""Admission control by disk space: keep enough room that commands which delete data can always be stored (sans-IO).
+
+| Room for the state | The leader proposes |
+|---|---|
+| Plenty | Every submission, unexamined |
+| Short: a few of the largest slots could use it up | Submissions whose writes fit, as a trial run shows |
+| Full: below the reserve, or the log is nearly full | Session changes, and submissions that shrink the state |
+| Exhausted: nothing more can be logged or applied | Only the closing of sessions |
+
+A command's size says nothing about how much it writes or deletes, hence the trial run (``apply.trial``). A refused
+submission is definitely not applied, so a wrong estimate costs no safety.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from replog.apply.limits import SLOT_WRITES_BYTES_MAX
+from replog.apply.submissions import CloseSession, Commands, Submission
+from replog.node.clients.position import NodePosition
+from replog.paxos.effects import Refusal
+from replog.paxos.replica import Replica
+from replog.storage.state.interface import UNLIMITED_BYTES, StateStore
+
+SHORT_BYTES: Final = 3 * SLOT_WRITES_BYTES_MAX
+"""The room beyond the reserve below which submissions are examined: what can be applied before a flush ends."""
+_FLUSH_BYTES_PER_KEY: Final = 8192
+"""A changed key may rewrite a page of 4 KiB, and one flush should take at most half of the room."""
+_FLUSH_KEYS_MIN: Final = 1024
+
+
+class SpaceGuard:
+    """Follows the room for the state, and decides which submissions a leader may propose.
+
+    Args:
+        interval_s: The time between two measurements, apart from those after each flush.
+    """
+
+    def __init__(self, store: StateStore, replica: Replica, position: NodePosition, interval_s: float) -> None:
+        self._store = store
+        self._replica = replica
+        self._position = position
+        self._interval_s = interval_s
+        self._room_bytes, self._reserve_bytes = UNLIMITED_BYTES, 0
+        self._admitted: deque[tuple[int, int]] = deque()
+        """The slot and the estimated writes of each admitted submission that is not flushed yet."""
+        self._admitted_bytes = 0
+        self.due_s = 0.0
+        """When ``measure`` should be called next."""
+        self.is_low = False
+        """Whether the room is below the reserve. It stays true until there is 1.25 times as much."""
+        self.is_short = False
+        """Whether ``submit`` must be used in place of ``Replica.submit``, even if no disk is full."""
+
+    @property
+    def flush_keys_max(self) -> int:
+        """The number of changed keys whose flush still fits into the room."""
+        return max(_FLUSH_KEYS_MIN, self._room_bytes // _FLUSH_BYTES_PER_KEY)
+
+    def measure(self, now_s: float) -> None:
+        """Read the room from the store, and forget the admitted writes that it includes."""
+        room_bytes, reserve_bytes = self._room_bytes, self._reserve_bytes = (
+            self._store.room_bytes,
+            self._store.reserve_bytes,
+        )
+        self.due_s = now_s + self._interval_s
+        self.is_low = room_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)
+        self.is_short = room_bytes < reserve_bytes + SHORT_BYTES
+        admitted, replica = self._admitted, self._replica
+        if admitted:
+            durable_through = self._position.applier.durable_through
+            while admitted and (admitted[0][0] <= durable_through or not replica.is_leading):
+                self._admitted_bytes -= admitted.popleft()[1]
+
+    def submit(self, encoded: bytes, submission: Submission, *, is_exhausted: bool) -> Refusal | None:
+        """Pass a client's submission to the Paxos core if there is room for it, or return why it is refused."""
+        replica = self._replica
+        if isinstance(submission, CloseSession):
+            return replica.submit(encoded, frees_room=True)
+        if is_exhausted or not replica.is_leading:
+            return replica.submit(encoded)
+        if not isinstance(submission, Commands):
+            return replica.submit(encoded, frees_room=True)  # a client needs a session before it can delete
+        written_bytes, growth_bytes = self._position.applier.estimate_space(submission)
+        is_shrinking = growth_bytes < 0
+        left_bytes = self._room_bytes - self._admitted_bytes - self._reserve_bytes // (8 if is_shrinking else 2)
+        if written_bytes > max(0, left_bytes):
+            return Refusal.STORAGE_FULL
+        refusal = replica.submit(encoded, frees_room=is_shrinking)
+        if refusal is None and written_bytes:
+            self._admitted.append((replica.accepted_through + 1, written_bytes))
+            self._admitted_bytes += written_bytes
+        return refusal

@@ -10,6 +10,7 @@ from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.wire.link_progress import HANGS
+from replog.wire.status import NodeVersions
 from tests.unit.cli.clusters import down, up
 
 
@@ -414,3 +415,15 @@ def test_a_follower_vouches_for_a_leader_that_has_moved() -> None:
 def test_replacing_a_node_is_not_advised_without_a_quorum() -> None:
     (step,) = judged(up(1), down(2), down(3)).next_steps
     assert "`replog join --replace` needs a quorum" in step
+
+
+def test_a_node_whose_code_was_outvoted_degrades_the_cluster() -> None:
+    """The advice is to roll that node back, or any one node if none has a usable state."""
+    outvoted = NodeVersions(code="new", code_problem="it computed another result")
+    report = judged(up(1), up(2), attrs.evolve(up(3), versions=outvoted))
+    assert (report.verdict, report.can_write) == ("degraded", True)
+    assert report.next_steps[0] == "n3: it computed another result."
+    assert report.next_steps[1].startswith("start n3 with the code that the others run")
+    refuted = attrs.evolve(outvoted, is_refuted=True)
+    report = judged(*(attrs.evolve(up(number, role="follower"), versions=refuted) for number in (1, 2, 3)))
+    assert any("start one with the previous code" in step for step in report.next_steps)

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -214,10 +215,11 @@ def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: 
     """A state that nobody has asked for yet is damaged all the same, and its node must not go on from it."""
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
+    empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[])
     jobs = StateJobs(
         store,
         NodeOptions(scrub_interval_s=1.0, flush_interval_s=600.0),
-        unused,
+        empty_log,
         unused,
         structlog.get_logger(),
         0.0,

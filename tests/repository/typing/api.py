@@ -106,6 +106,7 @@ async def embed(folder: str) -> None:
     assert_type(config.members, dict[replog.NodeId, str])
     assert_type(config.data_dir, Path)
     assert_type(replog.load_config(Path("replica.toml"), {"bind": "0.0.0.0:7101"}), replog.ReplicaConfig)
+    assert_type(replog.config_from_environment().bootstrap, replog.BootstrapOptions)
     async with replog.open_replica(config, Counter(), options=replog.ClientOptions()) as replica:
         assert_type(replica, replog.EmbeddedReplica)
         assert_type(await replica.submit(b"1"), replog.Receipt)

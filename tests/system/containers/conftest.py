@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import compileall
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -12,7 +13,7 @@ from replog.net import resolver
 from tests.system.processes.namespaces import Network, missing, run_inside
 
 from .engine import Engine
-from .manifests import Container
+from .manifests import ROOT, Container
 
 Run = Callable[[Sequence[Container], Callable[[Engine], Awaitable[None]]], None]
 
@@ -22,6 +23,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     """Return a function that runs a scenario in the containers' network. Skip if namespaces are unavailable."""
     if reason := missing():
         pytest.skip(reason)
+    for package in ("replog", "shop_sm"):  # as an installation does: a read-only process would compile at every start
+        compileall.compile_dir(ROOT / package, quiet=1)
     network = Network()
 
     def run(containers: Sequence[Container], scenario: Callable[[Engine], Awaitable[None]]) -> None:

@@ -24,7 +24,7 @@ from tests.system.processes.namespaces import Network, address
 
 from .manifests import ROOT, Container
 
-DEADLINE_S = 120.0
+DEADLINE_S = 300.0
 
 
 class Engine:

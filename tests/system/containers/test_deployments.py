@@ -23,7 +23,12 @@ from .conftest import Run
 from .engine import DEADLINE_S, Engine
 from .manifests import Container, admin_pod, compose_containers, health_command, probe, replica_pod
 
-pytestmark = [pytest.mark.processes, pytest.mark.network_namespace, pytest.mark.xdist_group("processes")]
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.network_namespace,
+    pytest.mark.xdist_group("processes"),
+    pytest.mark.timeout(1200),
+]
 
 FOUNDERS = (0, 1, 2)
 

@@ -165,8 +165,9 @@ class Model:
                 is_decided = len(memberships) > change.if_version
                 if is_decided and memberships[change.if_version].described_as(then.node) == change.member:
                     yield f"{index} has joined", world.with_host(index, replace(host, step=then))
-                elif is_decided:  # a timeout before that has the same effect as a crash
-                    yield f"{index} lost the race", world.with_host(index, Blank(host.published))
+                elif is_decided or not memberships[-1].is_quorum(self._nodes(world, host.cluster)):
+                    # An earlier timeout has the same effect as a crash.
+                    yield f"the join of {index} fails", world.with_host(index, Blank(host.published))
 
     def _round_steps(self, world: World, index: int, host: Blank) -> Iterator[Step]:
         """Ask one more host. Other hosts than founders count only once a founder has revealed the cluster."""

@@ -151,6 +151,16 @@ def free_disk_bytes(file: Path | int) -> int:
     return disk.f_bavail * disk.f_frsize
 
 
+def is_on_read_only_mount(path: str) -> bool:
+    """Return whether ``path`` is known to be on a read-only mount. Raises ``OSError``."""
+    return hasattr(os, "statvfs") and bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
+def has_permission_bits() -> bool:
+    """Return whether a file's mode says who can read it. Windows uses access control lists instead."""
+    return os.name == "posix"
+
+
 def hole_puncher() -> Callable[[int, int, int], bool] | None:
     """Return a function that frees the disk blocks of a range of a file, or None if the system has no such call.
 

@@ -20,6 +20,7 @@ from typing import Final, Literal, TypeAlias
 import attrs
 
 from replog.errors import ConfigError
+from replog.process.operating_system import has_permission_bits, is_on_read_only_mount
 from replog.wire.principal import Principal
 
 from .certificate import Certificate, ChainLink, certificates_of, read_certificate, read_link
@@ -356,11 +357,11 @@ def check_key(path: str, *, is_of_ca: bool = False) -> None:
     for its owner only.
     """
     try:
-        mode, is_read_only = os.stat(path).st_mode, os.statvfs(path).f_flag & os.ST_RDONLY
+        mode, is_read_only = os.stat(path).st_mode, is_on_read_only_mount(path)
     except OSError as error:
         raise ConfigError(f"[tls] {path} can't be read: {error.strerror}.") from error
     forbidden = 0o077 if is_of_ca else 0 if is_read_only else 0o027
-    if mode & forbidden:
+    if mode & forbidden and has_permission_bits():
         raise ConfigError(
             f"other users can access the private key {path} (mode {stat.S_IMODE(mode):04o}). Restrict it"
             + (f": chmod 600 {path}" if is_of_ca else f" with `chmod 600 {path}`, or mode 0640 for a group.")

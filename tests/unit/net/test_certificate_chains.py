@@ -250,6 +250,12 @@ def test_a_read_only_mount_may_have_the_default_mode(tmp_path: Path, monkeypatch
     assert "defaultMode" in Credentials(options, is_of_node=True).key_warning
 
 
+def test_a_client_loads_its_key_without_statvfs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Windows lacks that call."""
+    monkeypatch.delattr(os, "statvfs")
+    assert Credentials(install(tmp_path, [LEAF, MIDDLE])).own.cluster == "shop"
+
+
 def test_a_kubernetes_secret_is_reloaded_when_its_link_moves(tmp_path: Path) -> None:
     for version, leaf in (("..v1", LEAF), ("..v2", issue(NODE, MIDDLE, 91 * DAY))):
         (tmp_path / version).mkdir()

@@ -19,6 +19,8 @@ from replog.storage.log.space import LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
 
 _STEP_SLOTS: Final = 1024
+_RESERVE_BYTES: Final = 4 * 2**20
+"""A stopped node writes no log, so the copy may take nearly all free space."""
 
 
 def compact_directory(
@@ -33,7 +35,7 @@ def compact_directory(
         Refused: ``path`` is not a data directory, or its node is running.
         StorageError: A file is corrupt, or the disk failed.
     """
-    limits = LogLimits(journal=False)  # the node's settings are unknown, and an existing journal is replayed anyway
+    limits = LogLimits(journal=False, reserve_bytes=_RESERVE_BYTES)  # an existing journal is replayed anyway
     with (
         closing(open_directory(path)) as directory,
         closing(directory.open_log(limits)) as log,

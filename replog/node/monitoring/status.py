@@ -86,7 +86,7 @@ def report(node: NodeView) -> NodeStatus:
         log_bytes=node.log_store.file_bytes,
         state_bytes=node.state_store.file_bytes,
         log_free_bytes=node.log_store.free_bytes,
-        state_free_bytes=node.state_store.free_bytes,
+        state_free_bytes=max(0, node.state_store.file_bytes - node.state_store.live_bytes),
         compaction=_compaction(node),
         disk_free_bytes=node.sampler.disk_free_bytes,
         disk_size_bytes=node.sampler.disk_size_bytes,

@@ -294,7 +294,8 @@ class StateJobs:
         applier = self._position.applier
         keys = self._flush_keys + applier.unflushed_keys
         if (
-            self._flush_through < applier.applied_through <= self._position.verified_through
+            self._flush_through < applier.applied_through
+            and self._flush_gate.allows(applier.applied_through)
             and not applier.is_inside_slot
             and keys <= self._options.unflushed_keys_max
         ):

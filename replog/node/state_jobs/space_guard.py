@@ -28,6 +28,8 @@ SHORT_BYTES: Final = 3 * SLOT_WRITES_BYTES_MAX
 _FLUSH_BYTES_PER_KEY: Final = 8192
 """A changed key may rewrite a page of 4 KiB, and one flush should take at most half of the room."""
 _FLUSH_KEYS_MIN: Final = 1024
+_LAST_MARGIN_BYTES: Final = 8 * 2**20
+"""The most room that the writes of a submission which shrinks the state must leave."""
 
 
 class SpaceGuard:
@@ -84,8 +86,8 @@ class SpaceGuard:
             return replica.submit(encoded, frees_room=True)  # a client needs a session before it can delete
         written_bytes, growth_bytes = self._position.applier.estimate_space(submission)
         is_shrinking = growth_bytes < 0
-        left_bytes = self._room_bytes - self._admitted_bytes - self._reserve_bytes // (8 if is_shrinking else 2)
-        if written_bytes > max(0, left_bytes):
+        margin_bytes = min(self._reserve_bytes // 8, _LAST_MARGIN_BYTES) if is_shrinking else self._reserve_bytes // 2
+        if written_bytes > max(0, self._room_bytes - self._admitted_bytes - margin_bytes):
             return Refusal.STORAGE_FULL
         refusal = replica.submit(encoded, frees_room=is_shrinking)
         if refusal is None and written_bytes:

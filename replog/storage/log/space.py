@@ -180,7 +180,7 @@ class LogSpace:
 
     def is_exhausted(self) -> bool:
         """Return whether the emergency reserve is used up too, so that even commands that free space are refused."""
-        return self.left_bytes() < self._reserve_bytes // (2 * _OWN_SHARE)
+        return self.left_bytes() < min(self._reserve_bytes // (2 * _OWN_SHARE), 8 * MIB)
 
     def is_short(self) -> bool:
         """Return whether disk space is below twice the emergency reserve, so that the log should be compacted early."""

@@ -221,6 +221,10 @@ class StateStore(Protocol):
         """
 
     @property
+    def live_bytes(self) -> int:
+        """The size of the pages in use after the last flush. Only for monitoring."""
+
+    @property
     def room_bytes(self) -> int:
         """How much more the state can store, in its file and on its disk. Unflushed changes are not deducted."""
 

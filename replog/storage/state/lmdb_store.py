@@ -466,6 +466,11 @@ class LmdbStateStore:
         return self._environment.free_bytes
 
     @property
+    def live_bytes(self) -> int:
+        """The size of the pages in use after the last flush."""
+        return self._environment.space.live_bytes
+
+    @property
     def spare_bytes(self) -> int:
         """The space inside the state file that new rows can use. Safe to read from any thread."""
         return self._environment.space.spare_bytes

@@ -113,7 +113,7 @@ class MemoryStateStore:
         self._received = bytearray()
         self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
         """A simulation sets these to imitate a small disk and a stalled reader."""
-        self.long_reader = None
+        self.long_reader, self.live_bytes = None, 0
         self._restore()
 
     def _restore(self) -> None:
@@ -283,7 +283,7 @@ class MemoryStateStore:
         self._received = bytearray()
         self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
         """A simulation sets these to imitate a small disk and a stalled reader."""
-        self.long_reader = None
+        self.long_reader, self.live_bytes = None, 0
         self._restore()
 
     def _whole_snapshot(self, applied_through: Slot) -> _Durable:

@@ -33,6 +33,7 @@ PATH_BYTES: Final = 128 * 1024
 """A generous allowance for the branch and metadata pages that every transaction rewrites."""
 _ALLOCATION_MIN: Final = 1 * MIB
 _ALLOCATION_MAX: Final = 64 * MIB
+_FLOOR_BYTES_MAX: Final = 256 * MIB
 
 
 class StateSpace:
@@ -60,7 +61,7 @@ class StateSpace:
         self._has_holes = False
         self.reserve_bytes = reserve_bytes
         """The emergency reserve. With less room, the node accepts only commands that free space."""
-        self.floor_bytes = reserve_bytes // 4
+        self.floor_bytes = min(reserve_bytes // 4, _FLOOR_BYTES_MAX)
         """The disk space that the file leaves free, so that the log can still store the commands that delete data."""
         self.readers = ReaderWatch()
         self.live_bytes = 0
@@ -153,8 +154,9 @@ class StateSpace:
 
     def trim(self, least_bytes: int = 0) -> None:
         """Give back the preallocated space beyond ``least_bytes``."""
-        self._file_bytes = max(least_bytes, self._used_bytes())
+        before_bytes, self._file_bytes = self._file_bytes, max(least_bytes, self._used_bytes())
         os.ftruncate(self._descriptor, self._file_bytes)
+        self.spare_bytes = max(0, self.spare_bytes + self._file_bytes - before_bytes)
 
     # --- compaction ---
 
@@ -255,6 +257,11 @@ class StateSpace:
         return missing_bytes <= spared_bytes and (self._extend(max(step, missing_bytes)) or self._extend(missing_bytes))
 
     def _extend(self, count: int) -> bool:
-        is_extended = allocate_blocks(self._descriptor, self._file_bytes, count, is_written=False)
-        self._file_bytes += count if is_extended else 0
-        return is_extended
+        """Preallocate ``count`` bytes. They become spare first, so that no other thread sees the room dip."""
+        spare_bytes = self.spare_bytes
+        self.spare_bytes += 0 if self._is_copy_on_write else count
+        if not allocate_blocks(self._descriptor, self._file_bytes, count, is_written=False):
+            self.spare_bytes = spare_bytes
+            return False
+        self._file_bytes += count
+        return True

@@ -427,3 +427,12 @@ def test_a_node_whose_code_was_outvoted_degrades_the_cluster() -> None:
     refuted = attrs.evolve(outvoted, is_refuted=True)
     report = judged(*(attrs.evolve(up(number, role="follower"), versions=refuted) for number in (1, 2, 3)))
     assert any("start one with the previous code" in step for step in report.next_steps)
+
+
+def test_a_full_node_is_told_how_much_space_it_needs_and_can_get() -> None:
+    mib = 2**20
+    fetching = up(3, is_storage_full=True, is_fetching=True, fetched_bytes=100 * mib, disk_free_bytes=20 * mib)
+    steps = " ".join(judged(up(1, live_state_bytes=500 * mib), up(2), fetching).next_steps)
+    assert "n3 needs about 380 MiB more" in steps
+    steps = " ".join(judged(up(1), up(2), up(3, is_storage_full=True, free_page_bytes=280 * mib)).next_steps)
+    assert "`replog compact` to return 280 MiB on n3" in steps

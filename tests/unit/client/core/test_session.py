@@ -856,6 +856,18 @@ def test_a_call_that_waited_behind_a_refusal_is_told_of_it(opened: Bench) -> Non
     assert isinstance(call.error, Overloaded)
 
 
+def test_calls_that_wait_behind_a_full_disk_are_not_told_to_slow_down(opened: Bench) -> None:
+    opened.call(b"a")
+    (message,) = opened.take()
+    opened.refuse(message, "storage_full")
+    opened.answer()
+    call = opened.call(*[b""] * OPTIONS.waiting_commands_max, deadline_s=1.0)
+    with pytest.raises(StorageFull):
+        opened.call(b"b")
+    opened.session.end_overdue(2.0)
+    assert isinstance(call.error, StorageFull)
+
+
 def test_whoever_drives_it_no_longer_ends_every_call(opened: Bench) -> None:
     """Sent or not, nobody waits for ever."""
     sent = opened.call(b"a")

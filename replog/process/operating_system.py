@@ -52,8 +52,8 @@ def require_supported() -> None:
     """Raise ``Refused`` unless this operating system can hold a data directory, a backup or an archive."""
     if sys.platform not in ("linux", "darwin") or _fcntl is None or not hasattr(os, "pwrite"):
         raise Refused(
-            f"replog keeps data only on Linux and macOS, and this system ({sys.platform}) is neither or lacks their "
-            "file calls. Run nodes and backups on Linux, for example in WSL 2 or a container. Clients work here."
+            f"replog stores data only on Linux and macOS, whose file calls this system ({sys.platform}) lacks. "
+            "Run nodes and backups on Linux, for example in WSL 2 or a container. Clients work here."
         )
 
 

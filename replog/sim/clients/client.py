@@ -18,7 +18,7 @@ from replog.client.core.reads import Read
 from replog.client.core.session_identity import Identity
 from replog.client.core.watches import WatchState
 from replog.client.options import ClientOptions
-from replog.errors import Overloaded
+from replog.errors import Overloaded, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.sim.checkers.linearizability import History
@@ -191,7 +191,7 @@ class Client:
         self._calls[call] = None
         try:
             self._io_loop.session.add(call)
-        except Overloaded as error:
+        except (Overloaded, StorageFull) as error:
             call.error = error
             self._on_ended(call)
 

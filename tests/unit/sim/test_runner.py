@@ -30,6 +30,7 @@ FAULTS = {
     "slow_disk", "stalled_disk", "write_stalled", "full_disk", "failing_write", "write_failed", "damaged_record",
     "damage_repaired", "damaged_promise", "damaged_acceptance", "wiped_disk", "incarnation_refused", "state_transfer",
     "full_everywhere", "hanging_state", "full_state", "cut_jobs", "install_crash", "space_awaited",
+    "little_room", "compaction",
     # membership
     "change_members", "members_changed", "member_added", "member_promoted", "member_removed", "witness_added",
     "witness_promoted", "rejoined", "removed_node_ended", "client_read_refused_no_state",

@@ -520,6 +520,7 @@ class Driver:
         self.jobs.on_floor_installed()
         self.apply_queue.tell()
         self.replica.on_state_installed(event.through, self.applier.membership)
+        self.verifier.on_state_installed()
 
     # --- position ---
 

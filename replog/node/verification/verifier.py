@@ -84,7 +84,7 @@ class Verifier:
         self.recovery = Recovery(replica, options, self.code, send, log)
         self._certifier: Certifier | None = None
         self._state = self._applier.code_state
-        self._is_refuted = False
+        self._is_refutation_handled = False
         self._withheld: deque[tuple[Slot, Sequence[Outcome]]] = deque()
         self._messages: list[tuple[NodeId, VerificationMessage]] = []
         self._request: tuple[NodeId, DigestRequest] | None = None
@@ -162,9 +162,15 @@ class Verifier:
     def on_state_replaced(self) -> None:
         """Continue with the applier of an installed snapshot. Results of the previous state may have been wrong."""
         self._applier = self._position.applier
-        self._state, self._is_refuted = self._applier.code_state, False
+        self._state = self._applier.code_state
+        self._is_refutation_handled = True  # the core would forget a request for a snapshot when this one is installed
         self._drop_withheld()
         self.recovery.on_state_replaced()
+        self.wake()
+
+    def on_state_installed(self) -> None:
+        """Finish the installation of a snapshot. The node needs another if this one is too old for its code."""
+        self._is_refutation_handled = False
         self.wake()
 
     def _drop_withheld(self) -> None:
@@ -210,7 +216,7 @@ class Verifier:
         refutation = applier.refutation
         if refutation is not None:
             self._clients.reads.refuse_waiting()
-        has_work = refutation is not None and not self._is_refuted
+        has_work = refutation is not None and not self._is_refutation_handled
         if refutation is not None and has_work:
             self._on_refuted(refutation, now_s)
         elif refutation is None and state is not None and state.in_force == self.code:
@@ -269,7 +275,7 @@ class Verifier:
             digest, other = refutation.digest.hex(), refutation.certified_digest.hex()
             self._log.warning("state_diverged", slot=refutation.last_slot, digest=digest, other=other)
             raise divergence_error(refutation.last_slot, digest, other)
-        self._is_refuted = True
+        self._is_refutation_handled = True
         self._drop_withheld()
         self.recovery.on_refuted(self._applier, refutation, now_s)
 

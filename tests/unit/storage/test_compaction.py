@@ -20,6 +20,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.datadir.inspection import verify
 from replog.storage.datadir.layout import open_directory
+from replog.storage.log.lmdb_store import LmdbLogStore
 from replog.storage.log.space import LogLimits
 from replog.storage.state import compaction
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -170,6 +171,21 @@ def test_a_stalled_reader_is_reported_and_detached(quick_path: Path) -> None:
         assert reader.returncode == 0
 
 
+def test_a_reader_that_grows_the_log_is_reported(quick_path: Path) -> None:
+    with opened(quick_path / "node", LogLimits(journal=False)) as log:
+        assert isinstance(log.log, LmdbLogStore)
+        with log.log._env.begin():
+            for slot in range(1, 20):
+                log.write([LogWrite(BALLOT, (record(slot, MIB),), Slot(slot), None)])
+                log.compact(Slot(slot), slots_max=1)
+                log.is_nearly_full()
+            reader = log.long_reader
+        assert reader is not None
+        assert (reader.is_reported, reader.is_other_process) == (True, False)
+        log.is_nearly_full()
+        assert log.long_reader is None
+
+
 def test_free_pages_of_the_state_count_towards_the_reserve_of_the_log(quick_path: Path) -> None:
     limits = LogLimits(reserve_bytes=16 * MIB, journal=False)
     with small_disk(quick_path / "disk", "48m") as disk:
@@ -244,6 +260,7 @@ def crash_everywhere(folder: Path) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_a_crash_at_any_step_loses_nothing(quick_path: Path) -> None:
     program = f"from {__name__} import *; print(crash_everywhere(Path({str(quick_path)!r})))"
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True)

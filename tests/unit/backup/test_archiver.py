@@ -240,9 +240,7 @@ async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
                 while not told.endswith(b"\n") or json.loads(told.splitlines()[-1])["last_slot"] < last:
                     told += await process.stdout.receive_some()
                 last = (await client.submit(b"a")).slot
-                while not any((tmp_path / "spool").glob("*.partial")):  # until it has come: it begins a segment
-                    if (await client.status()).archived_through >= last:
-                        break
+                while (await client.status()).archived_through < last:  # noqa: ASYNC110 - another process
                     await trio.sleep(0.02)
             process.terminate()
             while more := await process.stdout.receive_some():

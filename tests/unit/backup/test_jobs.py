@@ -88,6 +88,20 @@ async def test_the_archiver_waits_out_a_failing_disk_and_a_hung_command(
         assert any(expected in trouble for trouble in troubles), troubles
 
 
+async def test_a_stopped_archiver_writes_and_ships_its_open_segment(tmp_path: Path) -> None:
+    shipped: list[Segment] = []
+    options = ArchiveOptions(command="true", segment_s=3600)
+    async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
+        archiver = Archiver(cluster.endpoints, tmp_path, options, shipped.append, print)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(archiver.run)
+            last = (await client.submit(b"a")).slot
+            await until(lambda: archiver._through >= last)
+            assert not shipped
+            nursery.cancel_scope.cancel()
+    assert shipped[0].facts.last_slot >= last
+
+
 async def test_a_backup_passes_through_pipes(tmp_path: Path) -> None:
     """The nodes count only a backup that the pipe took."""
     environment = os.environ | {"TMPDIR": str(tmp_path)}

@@ -178,7 +178,11 @@ class SessionExpired(ReplogError):
 
 
 class OutcomeUnknown(ReplogError):
-    """The command was sent but not answered. It may be applied, now or later; query the state before resubmitting."""
+    """The command was sent but not answered. It may be applied, now or later.
+
+    Do not simply resubmit it. First run a linearizable query through the same client: that query waits until the
+    command has been applied or can never be.
+    """
 
     exit_code = 6
 

@@ -92,7 +92,10 @@ def _check(folder: Path, *, is_json: bool) -> int:
     except Damaged as error:
         problem = str(error)
     if not (found or problem):
-        raise Refused(f"{folder} has no segments; give a directory that `replog archive` has written to.")
+        raise Refused(
+            f"{folder} has no segments; give a directory that `replog archive` has written to. A running archiver "
+            "writes its first segment after --every seconds, or when it stops."
+        )
     if is_json:
         print_json({"is_intact": not problem, "problem": problem, "segments": [_fields(segment) for segment in found]})
     else:
@@ -110,5 +113,5 @@ def _fields(segment: Segment) -> dict[str, Any]:
 
 def _line(segment: Segment) -> str:
     facts = segment.facts
-    begins = "" if facts.previous else "  (a chain begins)"
+    begins = "" if facts.previous else "  (does not continue an earlier segment)"
     return f"slots {facts.first_slot:,} to {facts.last_slot:,}, {format_moment(facts.time_ms)}{begins}"

@@ -166,7 +166,8 @@ def _print(directory: Path, restored: Restored, members: dict[NodeId, str], *, i
 def _warn_if_archive_ends_early(restored: Restored, point: RestoreTarget | None) -> None:
     """Warn if the archive ends before the requested point in time."""
     if point is not None and point.time_ms is not None and restored.archived_ms < point.time_ms:
-        note(f"the archive ends at {format_moment(restored.archived_ms)}; later commands are not included.")
+        end = format_moment(restored.archived_ms)
+        note(f"warning: the archive ends at {end}, before the requested time; later commands are not included.")
 
 
 def _print_next_steps(

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def watch(
-    prefix: str = "",
+    prefix: Annotated[str, Parameter(show_default=False)] = "",
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,

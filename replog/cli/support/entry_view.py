@@ -1,6 +1,7 @@
 """Format a log slot as a line of text or as JSON fields.
 
-The log does not interpret commands. A line previews the first one, as text if it is printable and as hex otherwise.
+The log does not interpret commands. A line previews the first one, as text if it is printable or a service's call,
+and as hex otherwise.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import datetime
 import re
 from typing import TYPE_CHECKING, Any, assert_never
 
+import msgspec
 from msgspec.structs import asdict
 
 from replog.paxos.ballot import node_name
@@ -159,10 +161,19 @@ def _submission(data: bytes) -> dict[str, Any]:
 
 
 def preview(payload: bytes) -> str:
-    """Return a command as text if it is printable and as hex otherwise, truncated to ``PREVIEW_CHARACTERS``."""
+    """Return a command as printable text, as a service's call or else as hex, cut to ``PREVIEW_CHARACTERS``."""
     try:
         text = payload.decode()
     except UnicodeDecodeError:
-        text = ""
+        text = _call_text(payload)
     shown = text if text.isprintable() and text else payload.hex()
     return shown if len(shown) <= PREVIEW_CHARACTERS else shown[: PREVIEW_CHARACTERS - 2] + ".."
+
+
+def _call_text(payload: bytes) -> str:
+    """Format a call of a typed service like the arguments of ``replog call``. Return "" for any other payload."""
+    try:
+        method, arguments = msgspec.msgpack.decode(payload, type=tuple[str, dict[str, Any]])
+        return " ".join([method, *(f"{name}={value!r}" for name, value in arguments.items())])
+    except (ValueError, TypeError, RecursionError, OverflowError):
+        return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import functools
 import re
 from collections.abc import Iterator
@@ -34,7 +35,7 @@ def arguments(command: cyclopts.App) -> list[cyclopts.Argument]:
 
 def _default(argument: cyclopts.Argument) -> str:
     default, show = argument.field_info.default, argument.parameter.show_default
-    if argument.required or show is False or default in (None, False, "", ()):
+    if argument.required or show is False or default in (None, False, "", (), inspect.Parameter.empty):
         return ""
     return str(show(default) if callable(show) else show if isinstance(show, str) else default)
 

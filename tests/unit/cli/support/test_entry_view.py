@@ -75,3 +75,9 @@ def test_a_preview_never_breaks_a_line() -> None:
     assert preview(b"two\nlines") == b"two\nlines".hex()
     assert preview(b"\xff\x00") == "ff00"
     assert len(preview(b"long " * 100)) == PREVIEW_CHARACTERS
+
+
+def test_a_call_of_a_service_is_previewed_by_name() -> None:
+    """An operator looks for a bad command in the log. Other MessagePack stays hex."""
+    assert preview(msgspec.msgpack.encode(["free", {"seat": "1A", "count": 2}])) == "free seat='1A' count=2"
+    assert preview(msgspec.msgpack.encode(["free", 2])) == "92a46672656502"

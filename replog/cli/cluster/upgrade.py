@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import Parameter
 
 from replog.cli_kit.console import shown
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text
 from replog.errors import ConfigError
 
@@ -89,7 +89,7 @@ def finalize(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, j
 
 
 def activate(
-    version: Annotated[int, Parameter(metavar="VERSION")],
+    version: Annotated[WholeNumber, Parameter(metavar="VERSION")],
     /,
     *,
     endpoints: Endpoints = DEV_ENDPOINTS,

@@ -17,7 +17,7 @@ from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree
 PUBLIC = (
     "replog", "replog.blocking", "replog.cli", "replog.cli_kit", "replog.client", "replog.command_start",
     "replog.config", "replog.errors", "replog.local_cluster", "replog.ports", "replog.sim", "replog.state_machine",
-    "replog.joining:rejoin_directory", "replog.paxos.effects:NoChangeCode",
+    "replog.recipes", "replog.testing", "replog.joining:rejoin_directory", "replog.paxos.effects:NoChangeCode",
     "shop_sm", "shop_sm.answers", "shop_sm.client", "shop_sm.commands", "shop_sm.limits", "shop_sm.queries",
     "shop_sm.replicas", "shop_sm.results",
 )  # fmt: skip

@@ -83,7 +83,7 @@ def test_a_full_disk_is_named() -> None:
     """The system says only that there is no space; somebody has to find out where."""
     descriptor = os.open("/dev/full", os.O_WRONLY)
     try:
-        with pytest.raises(OSError, match="No space left on device: '/backups/new'"):
+        with pytest.raises(OSError, match=r"No space left on device \(in pwrite\): '/backups/new'"):
             write_at(descriptor, Path("/backups/new"), b"a", 0)
     finally:
         os.close(descriptor)

@@ -47,6 +47,10 @@ WRONG: Mapping[str, Sequence[object]] = {
     "from_slot": NO_COUNT,
     "min_slot": (*NO_COUNT[1:], False, None),
     "genesis": (None, 7, b"a"),
+    "version": NO_COUNT,
+    "prefix": (*NO_BYTES, b"k" * 10_000),
+    "after": (7, b"cursor", "no cursor"),
+    "method": (None, "set", b"set", len, 7),
     "tls": (7, True, b"certificates", ["certificates"]),
 }
 """What can't be meant, by the argument's name."""
@@ -58,6 +62,7 @@ GOOD: Mapping[str, object] = {
     "request": b"a",
     "address": "127.0.0.1:9",
     "voters": ["n1"],
+    "version": 2,
 }
 """Arguments that must be given."""
 ASKING = (replog.ask_status, replog.ask_query, replog.ask_transfer)
@@ -68,7 +73,8 @@ def calls(kind: type) -> dict[str, Callable[..., Any]]:
 
 
 def arguments_of(call: Callable[..., Any]) -> list[str]:
-    return [name for name in inspect.signature(call).parameters if name != "self" and name not in SWITCHES]
+    """``args`` and ``kwargs`` belong to a service's method, whose annotations check them."""
+    return [name for name in inspect.signature(call).parameters if name not in {"self", "args", "kwargs", *SWITCHES}]
 
 
 async def ends(called: Any) -> None:
@@ -86,9 +92,11 @@ async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
         call = getattr(client, name)
         for argument in arguments_of(call):
             for wrong in WRONG[argument]:
+                if wrong is None and inspect.signature(call).parameters[argument].default is None:
+                    continue
                 given = {key: GOOD[key] for key in arguments_of(call) if key in GOOD} | {argument: wrong}
                 with pytest.raises((TypeError, ValueError)) as caught:
-                    await ends(call(**given))
+                    await ends(call(wrong) if argument == "method" else call(**given))
                 said = str(caught.value)
                 assert argument in said or "is not a node id" in said or "host" in said, (argument, wrong, said)
                 assert len(said) < 1_000

@@ -74,7 +74,7 @@ def test_nobody_reaches_a_member_at_every_address(address: str) -> None:
 
 def test_two_members_at_one_address_are_none() -> None:
     """Said when the directory is formatted, not when the node is started."""
-    with pytest.raises(ConfigError, match="n2: another one has h:1 too"):
+    with pytest.raises(ConfigError, match="n2: another member also has h:1"):
         parse_members(["n1=h:1", "n2=h:1"])
 
 

@@ -144,10 +144,8 @@ def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Pat
     assert second["cluster_id"] == first["cluster_id"]
     assert machine_in(tmp_path / "data") == "tests.unit.node.machines:Ledger"
     refused = replog("dev", *words, "--state-machine", "shop_sm:Shop")
-    assert (refused.code, "runs tests.unit.node.machines:Ledger, so shop_sm:Shop cannot use" in refused.err) == (
-        2,
-        True,
-    )
+    assert refused.code == 2
+    assert "tests.unit.node.machines:Ledger, so shop_sm:Shop cannot use" in refused.err
     assert second["members"][0]["chosen_through"] > first["members"][0]["chosen_through"]
 
 

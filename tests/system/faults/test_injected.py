@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.errors import StorageError
+from replog.errors import Lacking, StorageError
 from replog.storage.datadir.layout import open_directory
 from replog.storage.log.journal.file import JOURNAL_FILE
 
@@ -84,7 +84,7 @@ def traced(
 def test_a_storage_call_that_fails_ends_the_process_and_loses_nothing(
     quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int
 ) -> None:
-    """Whichever storage call fails, the process ends with the storage error's code, and restarts whole."""
+    """Whichever storage call fails, the process exits with code 5, or 3 for a full disk, and restarts whole."""
     names, effect = FAULTS[fault]
     places = [place for place, name in enumerate(storage_calls) if name in names][:COUNT]
     assert len(places) == COUNT
@@ -109,7 +109,8 @@ def _hurt(directory: Path, injection: str, words: tuple[str, ...]) -> None:
         # A journal that found no room while it was made is done without.
         assert done.returncode == 0, done.stderr
     else:
-        assert done.returncode == StorageError.exit_code, f"{injection}: {done.returncode} {done.stderr}"
+        expected = Lacking if "error=ENOSPC" in injection else StorageError
+        assert done.returncode == expected.exit_code, f"{injection}: {done.returncode} {done.stderr}"
         assert re.search(r"(data.mdb|journal): a write failed|journal can't be made", done.stderr), done.stderr
         assert "Traceback" not in done.stderr
     said = Acknowledged.read(done.stdout)

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import replog.storage.log.journal.file
-from replog.errors import Damaged, StorageError
+from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.recovered_state import Recovered
@@ -355,7 +355,8 @@ def test_a_write_that_fails_or_comes_back_short_is_the_last(
 
         with monkeypatch.context() as patch:
             patch.setattr(os, "pwrite", failing)
-            with pytest.raises(StorageError, match=rf"{re.escape(str(journal(directory)))}: a write failed.*start the"):
+            expected, advice = (Lacking, "free some space") if outcome == errno.ENOSPC else (StorageError, "start the")
+            with pytest.raises(expected, match=rf"{re.escape(str(journal(directory)))}: a write failed.*{advice}"):
                 write(store, 2)
         before = contents(directory)
         for act in (

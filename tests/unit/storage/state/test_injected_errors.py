@@ -75,8 +75,7 @@ def _hurt(state: Path, words: list[str], injection: str) -> None:
         # Taking blocks ahead of use found none: it asks for fewer.
         assert done.returncode == 0, done.stderr
     else:
-        is_without_room = "error=ENOSPC" in injection and not (state / FILES[0]).exists()  # to make the state at all
-        expected = Lacking if is_without_room else StorageError
+        expected = Lacking if "error=ENOSPC" in injection else StorageError
         assert done.returncode == expected.exit_code, f"{injection}: {done.returncode} {done.stderr}"
         assert str(state) in done.stderr
         assert "Traceback" not in done.stderr
@@ -99,7 +98,7 @@ def _can_inject() -> None:
 def test_a_storage_call_that_fails_ends_the_process_and_the_state_is_whole(
     quick_path: Path, fault: str, part: int
 ) -> None:
-    """From making the state on: exit code 5, or 3 where there was no room for a state and nothing is stored; what is
+    """From making the state on: exit code 5, or 3 for a full disk so that a supervisor restarts the node. What is
     found is one flush, at least the last one acknowledged."""
 
     def prepare(state: Path) -> None:

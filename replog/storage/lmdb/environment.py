@@ -21,6 +21,7 @@ import lmdb
 from replog.errors import AddressSpaceFull, Lacking, StorageError
 from replog.process.operating_system import allocate, fsync, lock_file, require_supported, unlock_file
 from replog.process.resources import exhaustion_errno, lacking
+from replog.storage.files.preallocation import exhaustion_error
 
 from .meta_pages import UnfinishedCommit
 
@@ -57,7 +58,7 @@ def finish_commit(data_path: Path, commit: UnfinishedCommit) -> None:
         finally:
             os.close(descriptor)
     except OSError as error:
-        raise lacking(f"{data_path} can't be opened", error) or StorageError(
+        raise exhaustion_error(f"{data_path} can't be opened", error) or StorageError(
             f"{data_path}: transaction {commit.transaction} can't be finished: {error}; check the disk."
         ) from error
 

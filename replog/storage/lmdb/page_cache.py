@@ -15,6 +15,7 @@ from replog.errors import Damaged, StorageError
 from replog.process.operating_system import evict_from_cache, fsync
 from replog.process.resources import lacking
 from replog.storage.files.atomic import fsync_directory
+from replog.storage.files.preallocation import exhaustion_error, is_disk_full_error
 
 from .meta_pages import read_roots
 
@@ -47,7 +48,8 @@ def settle(path: Path, *, is_lmdb: bool = False) -> None:
         evict_from_cache(descriptor, kept_bytes, 0)  # length 0 means to the end of the file
         fsync_directory(path.parent)
     except OSError as error:
-        raise lacking(f"{path} can't be made durable", error) or StorageError(
+        what = f"{path}: a write failed" if is_disk_full_error(error) else f"{path} can't be made durable"
+        raise exhaustion_error(what, error) or StorageError(
             f"{path}: a write failed in an earlier process ({error}). No acknowledged data depends on "
             "it. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         ) from error

@@ -28,17 +28,17 @@ def plot(
         figures: Directory for the charts; defaults to `figures` in --results.
         json: Print the charts' paths as one JSON object.
     """
-    from bench.report.charts import comparison, faults, growth, soak
+    from bench.report.charts import comparison, failover, scale_recovery_latency, soak
     from bench.report.charts.style import save
 
     contents = [read_result(path) for path in files] or list(latest_results(results).values())
     makers = {
         "compare": comparison.charts,
-        "failover": faults.charts,
-        "scale": growth.scale_charts,
-        "recovery": growth.recovery_charts,
-        "latency": growth.latency_charts,
-        "throughput": growth.throughput_charts,
+        "failover": failover.charts,
+        "scale": scale_recovery_latency.scale_charts,
+        "recovery": scale_recovery_latency.recovery_charts,
+        "latency": scale_recovery_latency.latency_charts,
+        "throughput": scale_recovery_latency.throughput_charts,
         "steady": soak.charts,
     }
     paths = []

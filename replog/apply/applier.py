@@ -30,12 +30,10 @@ from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import fixed_stack
 from .change_feed import ChangeFeed
-from .command_history import CommandHistory, WriteRecorder
 from .digest import RunningDigest
 from .executor import CommandLoop, Outcome, SlotRun
 from .first_release import SWITCH_KEY, FirstReleaseReplay
 from .fixed_stack import is_raising_warnings, warnings_never_raised
-from .ledger import CodeState, Ledger, Refutation
 from .limits import OFFSET_BITS
 from .metadata import (
     SESSION_PREFIX,
@@ -51,8 +49,10 @@ from .metadata import (
     write_meta,
     write_safe,
 )
+from .recent_results import CommandHistory, WriteRecorder
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
+from .space_estimate import SpaceEstimate, estimate_space
 from .state_access import Reader, StagedState
 from .state_check import check_state
 from .submissions import (
@@ -70,7 +70,7 @@ from .time_slice import Pace, never
 from .timer_runner import TimerRunner
 from .timers import Timers
 from .tracebacks import TracebackLog
-from .trial import SpaceEstimate, estimate_space
+from .verification_ledger import CodeState, Ledger, Refutation
 from .version_gate import VersionGate
 from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
 
@@ -168,7 +168,7 @@ class Applier:
         self.code = code
         self._ledger, self._history = Ledger(store, code), CommandHistory()
         self.verified_through = self.applied_through
-        """The last slot whose results may leave this node, unless the state is refuted (see ``ledger``)."""
+        """The last slot whose results may leave this node, unless the state is refuted (``verification_ledger``)."""
         self.code_state: CodeState | None = self._ledger.state
         """The code in force, the guard and the newest certificate; None before cluster version 10."""
         self.refutation: Refutation | None = None

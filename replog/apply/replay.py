@@ -24,10 +24,10 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
 
 from .applier import Applier
-from .compatibility import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
+from .compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
 from .executor import Outcome
-from .ledger import CodeState, Refutation
 from .outcomes import Replies
+from .verification_ledger import CodeState, Refutation
 from .versions import CLUSTER_VERSION_10
 
 

@@ -22,7 +22,7 @@ import attrs
 import msgspec
 
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.labels import has_label, label_hash
+from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Member, Membership
 
 

@@ -29,7 +29,7 @@ from replog.wire.codec import (
     decode_payload,
     encode_frame,
 )
-from replog.wire.profile import CLIENT_PROFILE
+from replog.wire.version_negotiation import CLIENT_PROFILE
 
 from .decision import Candidate
 from .requests import ASK_TIMEOUT_S, CANDIDATE_PART

@@ -21,7 +21,7 @@ from replog.paxos.ballot import NodeId
 from replog.wire.addresses import split_address
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.principal import identity_mismatch
-from replog.wire.profile import CLIENT_PROFILE
+from replog.wire.version_negotiation import CLIENT_PROFILE
 
 from .link import Link, LinkClosed, Untrusted
 from .resolver import NAMES, Address

@@ -25,7 +25,7 @@ from replog.process.operating_system import set_user_timeout, unacknowledged_byt
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
 from replog.wire.link_progress import Flow
 from replog.wire.principal import ANONYMOUS
-from replog.wire.profile import BASE_PROFILE
+from replog.wire.version_negotiation import BASE_PROFILE
 
 from .memory_budget import Budget
 from .tls.channel import TlsError, TlsSocket

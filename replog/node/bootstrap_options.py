@@ -8,7 +8,7 @@ from typing import Any
 
 import attrs
 
-from replog.paxos.labels import check_label, host_label
+from replog.paxos.member_labels import check_label, host_label
 from replog.paxos.option_validation import SECONDS_MAX
 from replog.wire.addresses import check_member_address
 

@@ -35,8 +35,8 @@ from replog.state_machine import StateMachine
 from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import Status, StatusRequest
-from replog.wire.profile import RELEASE
 from replog.wire.status import NodeStatus
+from replog.wire.version_negotiation import RELEASE
 
 from .assembly import Origin, assemble_driver
 from .clients.queries import answer_query
@@ -52,8 +52,8 @@ from .interface.events import (
 )
 from .interface.ports import Ports
 from .monitoring.admin_source import told
+from .monitoring.event_loop_stalls import LongTurns
 from .monitoring.sampler import Sampler
-from .monitoring.slow_turns import LongTurns
 from .monitoring.status import report
 from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder

@@ -20,6 +20,7 @@ from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from .catch_up.requester import CatchUp
 from .catch_up.responder import CatchUpResponder
 from .catch_up.witness_retention import floor_for, spared_through
+from .disk_rollback import EMPTY_WATERMARK, Watermark
 from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
 from .leader.election import Election
 from .leader.fitness import Fitness
@@ -69,7 +70,6 @@ from .shared.outbox import Outbox, Size
 from .shared.peers import Peer, Peers
 from .shared.pending_writes import PendingWrites
 from .values import decode_membership, stamp_of
-from .watermark import EMPTY_WATERMARK, Watermark
 
 if not __debug__:
     raise RuntimeError(

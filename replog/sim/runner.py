@@ -31,7 +31,7 @@ from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from .clients.adversary import Adversary
 from .clients.client import Client, ClientParameters
 from .clients.subscriber import Follower
-from .code import Behaviour, releases
+from .code_versions import Behaviour, releases
 from .disk import SimDisk
 from .faults.injector import Faults
 from .host.host import Host

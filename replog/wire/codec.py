@@ -27,14 +27,14 @@ from msgspec import Meta
 
 from replog.errors import ReplogError
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
+from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.paxos.messages import Message
-from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 from .client_messages import ChangeMembersRequest, ClientMessage, NodeMessage, Query
-from .profile import BASE_PROFILE, RELEASE, Profile
+from .version_negotiation import BASE_PROFILE, RELEASE, Profile
 
 FRAME_VERSION = 2
-"""Never changes, so that any two releases can exchange a handshake. ``profile`` negotiates what follows it."""
+"""Never changes, so that any two releases can exchange a handshake. ``version_negotiation`` covers the rest."""
 FRAME_BYTES_MAX = 64 * 2**20
 """Hard upper limit of a payload; a link may set a smaller one."""
 HELLO_BYTES_MAX = 4096
@@ -85,7 +85,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         cluster: The expected cluster id. A client may leave it empty to accept any cluster.
         node: The sender's node id, or 0 for a client.
-        terms: The sender's compatibility parameters (see ``apply.compatibility``). Clients send none.
+        terms: The sender's compatibility parameters (see ``apply.compatibility_parameters``). Clients send none.
         version: The sender's membership version, or 0 if not specified.
         remembered: The highest slot and promise that the sender has seen from the receiver, to detect a disk
             rollback (P9).

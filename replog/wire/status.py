@@ -15,7 +15,7 @@ import attrs
 import cattrs
 
 from .codec import FrameError
-from .profile import BASE_PROFILE
+from .version_negotiation import BASE_PROFILE
 
 
 @attrs.frozen(kw_only=True)

@@ -10,7 +10,7 @@ import enum
 
 import msgspec
 
-from .profile import Version
+from .version_negotiation import Version
 
 
 class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=70):

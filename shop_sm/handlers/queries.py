@@ -52,7 +52,7 @@ from shop_sm.queries import (
 )
 
 from .invariants import audit_page
-from .lookups import (
+from .record_queries import (
     cart_answer,
     find_customer,
     find_login,

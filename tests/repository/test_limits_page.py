@@ -19,7 +19,7 @@ from replog.apply.limits import (
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.clients.queries import ANSWER_BYTES_MAX
 from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX
-from replog.node.monitoring.slow_turns import LONG_S
+from replog.node.monitoring.event_loop_stalls import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports

@@ -12,8 +12,8 @@ from replog.errors import NotAllowed, OutcomeUnknown, Unavailable
 from replog.net.rpc import ask
 from replog.net.tls.credentials import TlsChoice
 from replog.wire.client_messages import NOT_ALLOWED, CompactRequest, Pong
-from replog.wire.profile import WIRE_VERSION_3
 from replog.wire.status import CompactionStatus, NodeStatus
+from replog.wire.version_negotiation import WIRE_VERSION_3
 
 from .requests import ask_status
 

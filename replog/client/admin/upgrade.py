@@ -15,9 +15,9 @@ from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.paxos.ballot import NodeId, node_name
 from replog.state_machine import VERSION_MAX
 from replog.wire.client_messages import NOT_ALLOWED, NotLeader
-from replog.wire.profile import RELEASE, WIRE_VERSION_3
 from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3
 
 from .cluster_report import ClusterReport
 from .status_poll import look

@@ -34,8 +34,8 @@ from replog.wire.client_messages import (
     TransferAnswer,
 )
 from replog.wire.link_progress import Flow
-from replog.wire.profile import CLIENT_PROFILE, WIRE_VERSION_3, Profile
 from replog.wire.upgrade_messages import UpgradeAnswer
+from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection

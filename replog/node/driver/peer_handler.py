@@ -16,10 +16,10 @@ from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered
 from replog.node.interface.ports import PeerPort
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.effects import NoChange, NoChangeCode
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX, INCARNATION_BYTES_MAX, Member
 from replog.paxos.replica import Replica
-from replog.paxos.watermark import Watermark
 from replog.wire.addresses import split_address
 
 from .peer_sender import PeerSender

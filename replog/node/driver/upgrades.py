@@ -44,8 +44,8 @@ from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
-from replog.wire.profile import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 
 REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""

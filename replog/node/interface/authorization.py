@@ -28,8 +28,8 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.principal import Principal
-from replog.wire.profile import BASE_WIRE_VERSION
 from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.version_negotiation import BASE_WIRE_VERSION
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 from .client_link import ClientLink

@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 
 from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.paxos.membership import Member
 from replog.paxos.messages import AcceptedSlot, Message
-from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import ClientMessage
-from replog.wire.profile import BASE_PROFILE, BASE_WIRE_VERSION, Profile
+from replog.wire.version_negotiation import BASE_PROFILE, BASE_WIRE_VERSION, Profile
 
 from .authorization import ALL_ROLES, Role
 from .jobs import Job

@@ -23,7 +23,7 @@ from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.operating_system import resident_bytes
 from replog.process.resources import losses
 from replog.storage.log.writer import WriterStatistics
-from replog.wire.profile import RELEASE
+from replog.wire.version_negotiation import RELEASE
 
 from .node_view import NodeView
 from .prometheus import Family, Kind, One

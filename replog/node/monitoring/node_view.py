@@ -17,8 +17,8 @@ from replog.storage.log.interface import Identity, LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.status import NodeStatus
 
+from .event_loop_stalls import LongTurns
 from .sampler import Sampler
-from .slow_turns import LongTurns
 
 
 class NodeView(Protocol):

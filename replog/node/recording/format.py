@@ -20,8 +20,8 @@ import crc32c
 import msgspec
 
 from replog.apply.executor import Outcome
-from replog.apply.ledger import CodeState, Refutation
 from replog.apply.metadata import Restored
+from replog.apply.verification_ledger import CodeState, Refutation
 from replog.apply.versions import LocalVersions, Versions
 from replog.errors import ConfigError
 from replog.node.interface.events import (

@@ -17,8 +17,8 @@ from replog.apply.applier import Applier
 from replog.apply.change_feed import Changes, Page, Position
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Safe
+from replog.apply.space_estimate import SpaceEstimate
 from replog.apply.submissions import Commands
-from replog.apply.trial import SpaceEstimate
 from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
 from replog.node.clients.queries import checked

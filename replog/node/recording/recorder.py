@@ -37,7 +37,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger
 from replog.storage.files.atomic import create_private_file, replaceable
-from replog.wire.profile import RELEASE
+from replog.wire.version_negotiation import RELEASE
 
 from .describe import stands_line
 from .format import (

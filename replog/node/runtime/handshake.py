@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from replog.apply.compatibility import CLUSTER_VERSION_LABEL, PYTHON_LABEL, Terms, compatibility_parameters, difference
+from replog.apply.compatibility_parameters import (
+    CLUSTER_VERSION_LABEL,
+    PYTHON_LABEL,
+    Terms,
+    compatibility_parameters,
+    difference,
+)
 from replog.apply.submissions import ENVELOPE_BYTES
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
@@ -18,7 +24,14 @@ from replog.paxos.cluster_identity import Lineage
 from replog.storage.log.interface import Identity
 from replog.wire.codec import Hello, Welcome
 from replog.wire.principal import Principal
-from replog.wire.profile import BASE_PROFILE, Profile, allows_mixed_python, peer_refusal, wire_refusal, wire_version
+from replog.wire.version_negotiation import (
+    BASE_PROFILE,
+    Profile,
+    allows_mixed_python,
+    peer_refusal,
+    wire_refusal,
+    wire_version,
+)
 
 
 class PeerMemory(Protocol):

@@ -30,14 +30,14 @@ from replog.node.interface.events import (
 from replog.node.interface.validation import BallotBound, check_client_messages
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.membership import ADDRESS_CHARACTERS_MAX
 from replog.paxos.messages import Message
-from replog.paxos.watermark import Watermark
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import ClientMessage, Pong
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
-from replog.wire.profile import BASE_PROFILE, Profile
+from replog.wire.version_negotiation import BASE_PROFILE, Profile
 
 from .handshake import Handshake
 

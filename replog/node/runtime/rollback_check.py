@@ -18,8 +18,8 @@ from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import EventLog
 from replog.node.interface.events import Event, Remembered
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.replica import Replica
-from replog.paxos.watermark import Watermark
 from replog.wire.client_messages import Status
 from replog.wire.codec import FrameError
 from replog.wire.status import decode_status

@@ -7,8 +7,8 @@
 | Full: below the reserve, or the log is nearly full | Session changes, and submissions that shrink the state |
 | Exhausted: nothing more can be logged or applied | Only the closing of sessions |
 
-A command's size says nothing about how much it writes or deletes, hence the trial run (``apply.trial``). A refused
-submission is definitely not applied, so a wrong estimate costs no safety.
+A command's size says nothing about how much it writes or deletes, hence the trial run
+(``apply.space_estimate``). A refused submission is definitely not applied, so a wrong estimate costs no safety.
 """
 
 from __future__ import annotations

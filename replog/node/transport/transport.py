@@ -23,9 +23,9 @@ from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
 from replog.node.settings import TransportOptions
 from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.messages import Message
 from replog.paxos.shared.peers import GUESTS_MAX
-from replog.paxos.watermark import Watermark
 from replog.process.logger import Logger
 from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
@@ -42,7 +42,7 @@ from replog.wire.codec import (
     hello_of,
 )
 from replog.wire.principal import ANONYMOUS, Principal
-from replog.wire.profile import Profile
+from replog.wire.version_negotiation import Profile
 
 from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter, reserve_connection_limits

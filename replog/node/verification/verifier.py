@@ -1,8 +1,8 @@
 """Connects verified replies to the driver: holds replies back, answers the leader, and reacts to the ledger.
 
-``apply.ledger`` knows which results are verified. ``Certifier`` does the leader's work, and ``Recovery`` that of a node
-whose state was refuted. While all nodes run the code in force, this module costs one call per slot and one exchange of
-digests per heartbeat interval.
+``apply.verification_ledger`` knows which results are verified. ``Certifier`` does the leader's work, and
+``Recovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs one call
+per slot and one exchange of digests per heartbeat interval.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from replog.apply.executor import Outcome
-from replog.apply.ledger import Basis, CodeState, Refutation
 from replog.apply.submissions import holds_only_verification
+from replog.apply.verification_ledger import Basis, CodeState, Refutation
 from replog.errors import StateDiverged
 from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
@@ -34,7 +34,7 @@ from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 
 from .certifier import Certifier, Send
-from .recovery import Recovery
+from .divergence_recovery import Recovery
 
 _AT_ONCE: Final = -math.inf
 

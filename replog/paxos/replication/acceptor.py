@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot, floor_of_era
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.messages import (
     Accept,
     Accepted,
@@ -29,7 +30,6 @@ from replog.paxos.options import PaxosOptions
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
-from replog.paxos.watermark import Watermark
 
 
 class Acceptor:

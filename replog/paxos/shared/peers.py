@@ -15,9 +15,9 @@ from typing import Final
 import attrs
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
+from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.paxos.membership import Membership
 from replog.paxos.messages import HeartbeatReply
-from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
 
 GUESTS_MAX = 16
 """The most non-members that are tracked at a time. The oldest record is evicted first."""

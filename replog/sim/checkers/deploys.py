@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from replog.apply.ledger import Basis, CodeState
+from replog.apply.verification_ledger import Basis, CodeState
 from replog.paxos.ballot import NodeId, Slot, node_name
-from replog.sim.code import Behaviour
+from replog.sim.code_versions import Behaviour
 
 from .violations import violation
 

@@ -31,7 +31,7 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
-from replog.sim.code import Behaviour
+from replog.sim.code_versions import Behaviour
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 
 from replog.apply.metadata import read_meta
 from replog.paxos.ballot import NodeId, node_name
-from replog.sim.code import Code
+from replog.sim.code_versions import Code
 from replog.sim.host.host import Host
 
 from .targets import FaultTargets

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
-from replog.sim.code import Code
+from replog.sim.code_versions import Code
 from replog.sim.host.host import Host
 from replog.sim.host.options import DiskFaultParameters
 from replog.sim.network import Network

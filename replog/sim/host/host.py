@@ -25,7 +25,7 @@ from replog.paxos.messages import Message
 from replog.paxos.recovered_state import Recovered
 from replog.paxos.replica import Replica
 from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
-from replog.sim.code import Code
+from replog.sim.code_versions import Code
 from replog.sim.disk import SimDisk
 from replog.sim.network import Network
 from replog.sim.scheduler import Scheduler

@@ -22,7 +22,7 @@ from replog.paxos.values import Batch, SlotValue, decode_value, encode_value
 from replog.sim.checkers.local_reads import ReadIndexChecker
 from replog.sim.checkers.protocol import Violation, ViolationFound
 from replog.sim.checkers.violations import violation
-from replog.sim.code import Code
+from replog.sim.code_versions import Code
 from replog.sim.workload import Findings, FlakyMemoryMachine
 from replog.state_machine import StateMachine
 

@@ -30,10 +30,10 @@ from replog.node.interface.events import (
 from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
+from replog.paxos.disk_rollback import Watermark
 from replog.paxos.messages import HeartbeatReply, Message
-from replog.paxos.watermark import Watermark
 from replog.sim.network import ARRIVING_S, Network
-from replog.wire.profile import BASE_PROFILE, Profile, peer_refusal
+from replog.wire.version_negotiation import BASE_PROFILE, Profile, peer_refusal
 
 from .context import HostContext
 

@@ -18,7 +18,7 @@ import msgspec
 
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId
-from replog.paxos.labels import RANDOM_BYTES, has_label, labelled_incarnation
+from replog.paxos.member_labels import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.paxos.membership import Member, Membership
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.file_systems import entries_of

@@ -13,7 +13,7 @@ import pytest
 import replog
 from replog import blocking
 from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
-from replog.wire.profile import RELEASE
+from replog.wire.version_negotiation import RELEASE
 
 from .cluster import WAIT_S_MAX, Cluster
 from .datasets import Expected, check_replicas_agree, check_state

@@ -26,8 +26,8 @@ from replog.client import ask_query, ask_status
 from replog.node.clients.registry import Clients
 from replog.node.driver.driver import Driver
 from replog.node.driver.stage_latency import SlotTimes
+from replog.node.monitoring.event_loop_stalls import LongTurns
 from replog.node.monitoring.sampler import Sampler
-from replog.node.monitoring.slow_turns import LongTurns
 from replog.state_machine import StateView
 
 CALLERS, CONNECTIONS = 256, 16

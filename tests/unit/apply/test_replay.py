@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.compatibility import python_tag
+from replog.apply.compatibility_parameters import python_tag
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_timeline, write_meta
 from replog.apply.outcomes import SessionGone

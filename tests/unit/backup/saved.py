@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.compatibility import compatibility_parameters
+from replog.apply.compatibility_parameters import compatibility_parameters
 from replog.apply.metadata import META_KEY, decode_meta
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions

@@ -15,7 +15,7 @@ from matplotlib.figure import Figure  # noqa: E402
 from bench.interpreter import this_build  # noqa: E402
 from bench.peers.catalogue import PEERS  # noqa: E402
 from bench.replog_system import Replog  # noqa: E402
-from bench.report.charts import comparison, faults, soak  # noqa: E402
+from bench.report.charts import comparison, failover, soak  # noqa: E402
 from bench.report.charts.captions import rounds_line  # noqa: E402
 from bench.report.charts.labels import Label, place_labels  # noqa: E402
 from bench.report.charts.style import LIGHT, SYSTEM_TITLES, Chart  # noqa: E402
@@ -155,7 +155,7 @@ def test_what_was_not_measured_is_not_left_white() -> None:
          "answers_per_10_ms": [5] * steps}
         for system, gap_ms, steps in (("replog", 300, 700), ("zookeeper", 10_600, 1_300))
     ]  # fmt: skip
-    figure = chart(faults.charts(result(facts=facts)), "failover-timelines").draw(LIGHT)
+    figure = chart(failover.charts(result(facts=facts)), "failover-timelines").draw(LIGHT)
     said = [[text.get_text() for text in axes.texts] for axes in figure.axes]
     assert said == [["not measured"], []]
 

@@ -19,8 +19,8 @@ from replog.bootstrap.decision import (
     decide,
     next_change,
 )
-from replog.node.interface.label_changes import label_refusal
-from replog.paxos.labels import has_label, labelled_incarnation, retired_members
+from replog.node.interface.label_authorization import label_refusal
+from replog.paxos.member_labels import has_label, labelled_incarnation, retired_members
 from replog.paxos.membership import Member, Membership
 from replog.wire.client_messages import ChangeMembersRequest
 from replog.wire.principal import Principal, identity_mismatch

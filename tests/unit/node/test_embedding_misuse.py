@@ -17,7 +17,7 @@ import trio
 
 import replog
 from replog.errors import Unavailable
-from replog.node.monitoring.slow_turns import LongTurns
+from replog.node.monitoring.event_loop_stalls import LongTurns
 from replog.ports import free_ports
 from replog.process.resources import LOG_LINES_LOST, losses
 
@@ -267,7 +267,7 @@ async def test_a_turn_that_takes_long_is_told(
     config: replog.ReplicaConfig, lines: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By the node it held up; here every turn is long enough."""
-    monkeypatch.setattr("replog.node.monitoring.slow_turns.LONG_S", 0.0)
+    monkeypatch.setattr("replog.node.monitoring.event_loop_stalls.LONG_S", 0.0)
     monkeypatch.setattr("replog.node.server.LONG_TURN_S", 0.0)
     async with replog.open_replica(config, Ledger()) as replica:
         await replica.submit(b"a")

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility import compatibility_parameters
+from replog.apply.compatibility_parameters import compatibility_parameters
 from replog.apply.sessions import SessionOptions
 from replog.apply.versions import NEWEST_CLUSTER_VERSION, Versions
 from replog.client import Client
@@ -18,7 +18,7 @@ from replog.net.link import Link
 from replog.paxos.ballot import node_name
 from replog.state_machine import StateMachine
 from replog.wire.codec import Hello, Welcome, hello_of
-from replog.wire.profile import BASE_PROFILE, RELEASE, Profile
+from replog.wire.version_negotiation import BASE_PROFILE, RELEASE, Profile
 from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
 
 from .stage import Member, Stage, eventually, stage

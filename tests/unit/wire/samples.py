@@ -63,8 +63,8 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
-from replog.wire.profile import Profile
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import Profile
 from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 CLUSTER = bytes(range(16))

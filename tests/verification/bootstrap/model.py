@@ -35,7 +35,7 @@ from replog.bootstrap.decision import (
     shows_cluster,
 )
 from replog.paxos.ballot import NodeId
-from replog.paxos.labels import labelled_incarnation, members_with_label, retired_members
+from replog.paxos.member_labels import labelled_incarnation, members_with_label, retired_members
 from replog.paxos.membership import Member, Membership, merge_member_info
 
 SILENCE = NoAnswer("timed out")

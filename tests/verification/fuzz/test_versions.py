@@ -24,8 +24,8 @@ from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import FrameError, Kind, Welcome, decode_payload
-from replog.wire.profile import Profile, allows_mixed_python, peer_refusal
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest
+from replog.wire.version_negotiation import Profile, allows_mixed_python, peer_refusal
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import Drivers
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from .planting import Change, Mutant
 
-LEDGER = "apply/ledger.py"
-TALLY = "node/verification/tally.py"
+LEDGER = "apply/verification_ledger.py"
+TALLY = "node/verification/digest_tally.py"
 CERTIFIER = "node/verification/certifier.py"
 VERIFIER = "node/verification/verifier.py"
-RECOVERY = "node/verification/recovery.py"
+RECOVERY = "node/verification/divergence_recovery.py"
 READS = "node/clients/reads.py"
-LEDGER_TESTS = ("tests/unit/apply/test_ledger.py",)
-TALLY_TESTS = ("tests/unit/node/verification/test_tally.py",)
+LEDGER_TESTS = ("tests/unit/apply/test_verification_ledger.py",)
+TALLY_TESTS = ("tests/unit/node/verification/test_digest_tally.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = ()) -> Mutant:

@@ -6,12 +6,12 @@ from .planting import Change, Mutant
 
 GATE = "apply/version_gate.py"
 UPGRADES = "node/driver/upgrades.py"
-PROFILE = "wire/profile.py"
+PROFILE = "wire/version_negotiation.py"
 
 APPLIER_TESTS = ("tests/unit/apply/test_versions.py",)
 DRIVER_TESTS = ("tests/unit/node/driver/test_upgrades.py",)
 NODE_TESTS = ("tests/unit/node/test_upgrades.py",)
-PROFILE_TESTS = ("tests/unit/wire/test_profile.py",)
+PROFILE_TESTS = ("tests/unit/wire/test_version_negotiation.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:

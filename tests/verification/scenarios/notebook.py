@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.sim.code import Code
+from replog.sim.code_versions import Code
 from replog.sim.workload import RegisterWorkload
 from replog.state_machine import Command, State, StateMachine, StateView
 

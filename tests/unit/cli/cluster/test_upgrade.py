@@ -10,7 +10,7 @@ import trio
 
 from replog import blocking
 from replog.ports import free_ports
-from replog.wire.profile import RELEASE
+from replog.wire.version_negotiation import RELEASE
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.cli.conftest import Done, Replog
 from tests.unit.node.stage import stage

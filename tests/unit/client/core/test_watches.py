@@ -26,7 +26,7 @@ from replog.wire.client_messages import (
     RequestRefused,
 )
 from replog.wire.link_progress import Flow
-from replog.wire.profile import BASE_PROFILE, CLIENT_PROFILE, Profile
+from replog.wire.version_negotiation import BASE_PROFILE, CLIENT_PROFILE, Profile
 from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 DIGEST = b"d" * 8

@@ -12,8 +12,8 @@ from replog.node.interface.events import ClientMessages, PeerClosed, PeerProfile
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value
 from replog.wire.client_messages import NOT_ALLOWED, RequestRefused, Submit
-from replog.wire.profile import BASE_PROFILE
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import BASE_PROFILE
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
 

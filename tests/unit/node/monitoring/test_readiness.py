@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.node.monitoring.catch_up import CatchUpTracker
 from replog.node.monitoring.health import ready_checks
+from replog.node.monitoring.readiness_lag import CatchUpTracker
 from replog.paxos.replica import Replica
 from tests.unit.node.stage import eventually, stage
 

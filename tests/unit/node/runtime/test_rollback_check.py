@@ -21,7 +21,7 @@ from replog.node.interface.events import Event, PeerOpened, Remembered
 from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.watermark import EMPTY_WATERMARK, Watermark
+from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
 from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates

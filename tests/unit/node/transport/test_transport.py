@@ -14,7 +14,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility import compatibility_parameters
+from replog.apply.compatibility_parameters import compatibility_parameters
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, OpenSession, Submission, session_key
@@ -23,7 +23,7 @@ from replog.net.dial import connected_socket
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
-from replog.paxos.watermark import Watermark
+from replog.paxos.disk_rollback import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, stage

@@ -7,10 +7,10 @@ import types
 import attrs
 import pytest
 
-from replog.apply import compatibility as machine_terms_module
+from replog.apply import compatibility_parameters as machine_terms_module
 from replog.apply import metadata
 from replog.apply.applier import Applier
-from replog.apply.compatibility import compatibility_parameters, difference, python_tag
+from replog.apply.compatibility_parameters import compatibility_parameters, difference, python_tag
 from replog.apply.sessions import SessionOptions
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import StorageError

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from replog.wire.profile import (
+from replog.wire.version_negotiation import (
     BASE_PROFILE,
     CLIENT_PROFILE,
     RELEASE,

@@ -5,7 +5,7 @@ diverge at the first slot that depends on the parameter, with no way to tell whi
 labels are part of the wire format.
 
 Release 0.1 compares all parameters for equality. Later releases negotiate the cluster version and the Python version
-instead (``wire.profile``).
+instead (``wire.version_negotiation``).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.node.verification.tally import Agreement, Point, agreed, best_trusted
+from replog.node.verification.digest_tally import Agreement, Point, agreed, best_trusted
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import DigestChain
 

@@ -85,7 +85,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def slots(self) -> str:
-        """The range of slots, in words."""
+        """The slots in which the results first differ, as text for a message, such as ``slot 5``."""
         if self.first_slot == self.last_slot:
             return f"slot {self.last_slot}"
         return f"one of the slots {self.first_slot} to {self.last_slot}"

@@ -43,7 +43,9 @@ class Release:
         return self.machine_range == self._declared
 
     def choose(self, machine: StateMachine, store: Records, *, is_founder: bool) -> None:
-        """Choose the code for the next start. The first start uses the oldest code.
+        """Choose the release of replog and the machine versions for this node's next start, as in a rolling upgrade.
+
+        The first start uses the oldest ones, and later starts choose at random.
 
         Args:
             is_founder: Whether the node has been a member from the start. Only those ever ran the previous release.

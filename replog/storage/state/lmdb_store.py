@@ -413,7 +413,7 @@ class LmdbStateStore:
         with self._receiving():
             if self._received is None:
                 raise Damaged(
-                    "can't install a snapshot because no snapshot was being received; the transfer begins again"
+                    "the snapshot to install is missing, because none of it was received; the node will fetch it again"
                 )
             try:
                 self._received.finish(applied_through)

@@ -37,7 +37,8 @@ from .machines import Ledger
 class Nowhere:
     """A node that has applied nothing and knows of no leader."""
 
-    applied_through = Slot(0)
+    applied_through = verified_through = Slot(0)
+    applier = Applier(Ledger(), MemoryStateStore())
 
     def gone_through(self, _slot: Slot) -> Slot:
         return Slot(0)

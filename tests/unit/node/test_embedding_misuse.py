@@ -97,7 +97,7 @@ def test_run_replica_under_asyncio_points_to_open_replica(config: replog.Replica
         ({"members": {"n1": 7101}}, "members: the address of 'n1' must be a .host:port. string, not 7101"),
         ({"members": {"n1": ("127.0.0.1", 7101)}}, "must be a .host:port. string"),
         ({"members": {"n1": "127.0.0.1:7101", 1: "127.0.0.1:7102"}}, "members: n1 is named twice"),
-        ({"members": {}}, "members is empty"),
+        ({"members": {}}, "members is missing"),
         ({"data_dir": None}, "data_dir must be a str or a pathlib.Path, not None"),
         ({"data_dir": b"data"}, "data_dir must be a str or a pathlib.Path"),
         ({"data_dir": ""}, "data_dir must be a str or a pathlib.Path"),

@@ -3,10 +3,11 @@
 A ``Service`` is an ordinary ``StateMachine``. This package turns its annotations into codecs once, when the class is
 defined, and adds nothing to consensus or storage.
 
-- ``shapes`` validates and encodes values, ``annotations`` derives shapes from type hints, and ``keys`` encodes keys.
-- ``methods`` and ``rejections`` define requests and replies, and ``lookup`` finds a method's codec for a caller.
+- ``value_codecs`` has the shapes that validate and encode values, and ``annotations`` derives them from type hints.
+- ``keys`` encodes keys so that they sort as in Python.
+- ``methods`` and ``rejections`` define requests and replies, and ``method_lookup`` finds a method's codec for a caller.
 - ``table`` has tables and indexes, and ``context`` connects them to the running command.
-- ``layout`` collects the members of a class, and ``service`` dispatches to them.
+- ``class_members`` collects the members of a class, and ``service`` dispatches to them.
 - ``schema`` detects changes that would reinterpret stored rows, and ``migration`` rewrites rows and indexes.
-- ``shell`` answers the built-in queries of ``replog call``.
+- ``cli_queries`` answers the built-in queries of ``replog call``.
 """

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 import attrs
 import msgspec
 
-from . import shapes
-from .shapes import ANY, NONE, SCALARS, Field, Mismatch, Record, Shape
+from . import value_codecs
+from .value_codecs import ANY, NONE, SCALARS, Field, Mismatch, Record, Shape
 
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, an Enum, a Literal, an attrs "
@@ -121,7 +121,7 @@ class Resolver:
         if origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired) and arguments:
             return self.shape(arguments[0], where)
         if origin is typing.Literal:
-            return shapes.Choice(f"Literal[{', '.join(sorted(map(_literal_text, arguments)))}]", arguments)
+            return value_codecs.Choice(f"Literal[{', '.join(sorted(map(_literal_text, arguments)))}]", arguments)
         if origin in (typing.Union, types.UnionType):
             return _union([self.shape(member, where) for member in arguments], where)
         if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
@@ -133,15 +133,15 @@ class Resolver:
             return SCALARS[cls]
         if issubclass(cls, enum.Enum):
             known_classes[cls.__name__] = cls
-            kind = shapes.Bits if issubclass(cls, enum.Flag) else shapes.Choice
+            kind = value_codecs.Bits if issubclass(cls, enum.Flag) else value_codecs.Choice
             return kind(cls.__name__, cls)
         if cls is tuple and hint not in (tuple, typing.Tuple) and arguments[-1:] != (...,):  # noqa: UP006
-            return shapes.Fixed([self.shape(argument, where) for argument in arguments])
+            return value_codecs.Fixed([self.shape(argument, where) for argument in arguments])
         if cls is tuple or cls in _COLLECTIONS:
             made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
-            return shapes.Items(made, self.shape(arguments[0] if arguments else Any, where), accepted)
+            return value_codecs.Items(made, self.shape(arguments[0] if arguments else Any, where), accepted)
         if cls in (dict, abc.Mapping, abc.MutableMapping):
-            return shapes.Pairs(*(self.shape(argument, where) for argument in arguments or (Any, Any)))
+            return value_codecs.Pairs(*(self.shape(argument, where) for argument in arguments or (Any, Any)))
         return self._record(cls, arguments, where) if is_record(cls) or typing.is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
@@ -149,7 +149,9 @@ class Resolver:
         if key in self._records:
             return self._records[key]
         is_dict = typing.is_typeddict(cls)
-        record = self._records[key] = shapes.Keyed(cls.__name__) if is_dict else Record(cls, is_frozen=_is_frozen(cls))
+        record = self._records[key] = (
+            value_codecs.Keyed(cls.__name__) if is_dict else Record(cls, is_frozen=_is_frozen(cls))
+        )
         record.name += f"[{', '.join(key[1:])}]" if arguments else ""
         try:
             hints, inner = self.hints(cls, where), self.binding(type_variables(cls, arguments))
@@ -193,13 +195,13 @@ def _literal_text(value: object) -> str:
 def _union(members: list[Shape], where: str) -> Shape:
     flat: dict[str, Shape] = {}
     for member in members:  # a type variable or alias can itself be a union
-        if isinstance(member, (shapes.Nullable, shapes.Union)):
-            members += [*member.parts, *([NONE] if isinstance(member, shapes.Nullable) else [])]
+        if isinstance(member, (value_codecs.Nullable, value_codecs.Union)):
+            members += [*member.parts, *([NONE] if isinstance(member, value_codecs.Nullable) else [])]
         elif flat.setdefault(member.name, member).classes != member.classes:
             raise TypeError(f"{where} is a union of two classes named {member.name}; rename one")
     others = [member for member in flat.values() if member is not NONE]
-    inner = others[0] if len(others) == 1 else shapes.Union(others)
-    return shapes.Nullable(inner) if NONE.name in flat else inner
+    inner = others[0] if len(others) == 1 else value_codecs.Union(others)
+    return value_codecs.Nullable(inner) if NONE.name in flat else inner
 
 
 def is_record(cls: type) -> bool:
@@ -275,6 +277,6 @@ def _constant(factory: Callable[[], Any]) -> Any:
 def packed_default(shape: Shape, default: Any) -> bytes | None:
     """Return the encoding of a default value, or None if it does not fit the shape."""
     try:
-        return shapes.pack(shape.unstructure(default))
+        return value_codecs.pack(shape.unstructure(default))
     except Mismatch:
         return None

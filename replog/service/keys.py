@@ -15,8 +15,8 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
-from . import shapes
-from .shapes import Shape
+from . import value_codecs
+from .value_codecs import Shape
 
 _END, _NONE, _BYTES, _STR, _TUPLE, _UUID, _DATE, _NAIVE, _AWARE, _DURATION = (bytes([tag]) for tag in range(10))
 _LOWEST, _NEGATIVE, _ZERO, _POSITIVE, _HIGHEST = (bytes([tag]) for tag in range(16, 21))
@@ -130,13 +130,13 @@ def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
     Raises:
         TypeError: The shape cannot be a key.
     """
-    if isinstance(shape, shapes.Nullable):
+    if isinstance(shape, value_codecs.Nullable):
         inner = restorer(shape.parts[0], where)
         return lambda value: None if value is None else inner(value)
     cls: Any = shape.classes[0] if shape.classes else object
-    if isinstance(shape, shapes.Bits) or cls in (bool, float, Decimal):
+    if isinstance(shape, value_codecs.Bits) or cls in (bool, float, Decimal):
         return cls  # type: ignore[no-any-return]
-    if isinstance(shape, shapes.Choice):
+    if isinstance(shape, value_codecs.Choice):
         by_encoding = {encode(value): value for value in shape.values}
         return lambda value: by_encoding[encode(value)]
     if cls in (str, bytes, int, UUID, datetime, date, timedelta, type(None)):
@@ -144,7 +144,7 @@ def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
     if not issubclass(cls, tuple):
         raise TypeError(f"{where} has the unsupported type {shape.name}; use {_SUPPORTED}")
     parts = [restorer(part, where) for part in shape.parts]
-    if isinstance(shape, shapes.Items):
+    if isinstance(shape, value_codecs.Items):
         return lambda value: tuple(map(parts[0], value))
     make = getattr(cls, "_make", tuple)
     return lambda value: make(part(item) for part, item in zip(parts, value, strict=True))

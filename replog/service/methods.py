@@ -19,7 +19,7 @@ from replog.errors import Rejected
 
 from . import rejections
 from .annotations import Resolver, packed_default
-from .shapes import NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
+from .value_codecs import NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RESULT: Final = 0

@@ -11,8 +11,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from .class_members import Layout
 from .context import Frame
-from .layout import Layout
 from .table import Table
 
 if TYPE_CHECKING:

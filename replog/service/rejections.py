@@ -17,7 +17,7 @@ import attrs
 from replog.errors import Rejected
 
 from .annotations import Resolver, is_record, known_classes
-from .shapes import Dynamic, Mismatch, Shape
+from .value_codecs import Dynamic, Mismatch, Shape
 
 
 class _Detail(Dynamic):

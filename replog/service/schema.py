@@ -17,11 +17,11 @@ import msgspec
 
 from replog.errors import SchemaChanged
 
-from . import shapes
+from . import value_codecs
+from .class_members import Layout
 from .context import Frame
-from .layout import Layout
-from .shapes import Shape
 from .table import stored_prefix
+from .value_codecs import Shape
 
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
@@ -68,25 +68,27 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
     inner = (*outer, shape)
     if shape in outer:
         yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up")
-    elif isinstance(shape, shapes.Record) and not path.startswith("key"):
+    elif isinstance(shape, value_codecs.Record) and not path.startswith("key"):
         yield path, Fact("a record")
         for field in shape.fields:
             (at, own), *rest = _facts(field.shape, f"{path}.{field.name}", inner)
-            default = f" with the default {shapes.unpack(field.default)!a}" if field.default else ""
+            default = f" with the default {value_codecs.unpack(field.default)!a}" if field.default else ""
             yield at, Fact(own.text + default, path if field.is_required else "")
             yield from rest
-    elif isinstance(shape, shapes.Choice):
-        yield path, Fact("a set of flags" if isinstance(shape, shapes.Bits) else "a choice")
+    elif isinstance(shape, value_codecs.Choice):
+        yield path, Fact("a set of flags" if isinstance(shape, value_codecs.Bits) else "a choice")
         for value in shape.values:
             name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
             yield f"{path} == {name!a}", Fact(ascii(content) if isinstance(content, (int, str)) else "a member")
-    elif isinstance(shape, shapes.Union):
+    elif isinstance(shape, value_codecs.Union):
         yield path, Fact("a union")
         for member in shape.parts:
             yield from _facts(member, f"{path}({member.name})", inner)
     else:
-        is_tuple = isinstance(shape, (shapes.Fixed, shapes.Record))  # in a key, a named tuple is stored by position
-        kind = "optional" if isinstance(shape, shapes.Nullable) else shape.name.partition("[")[0]
+        is_tuple = isinstance(
+            shape, (value_codecs.Fixed, value_codecs.Record)
+        )  # in a key, a named tuple is stored by position
+        kind = "optional" if isinstance(shape, value_codecs.Nullable) else shape.name.partition("[")[0]
         yield path, Fact(f"a tuple of {len(shape.parts)}" if is_tuple else kind)
         for position, part in enumerate(shape.parts):
             yield from _facts(part, f"{path}[{position}]", inner)

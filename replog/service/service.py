@@ -13,12 +13,12 @@ from typing import Any, ClassVar, Final, ParamSpec, Self
 from replog.errors import Rejected
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 
+from . import cli_queries, schema
 from . import migration as row_migration
-from . import schema, shell
 from .annotations import Unresolved
+from .class_members import Attachable, Layout, scope_of
 from .context import Frame, current_frame, running
-from .layout import Attachable, Layout, scope_of
-from .lookup import method_of
+from .method_lookup import method_of
 from .methods import decode_request, encode_rejection
 from .table import check_loans
 
@@ -180,7 +180,7 @@ class Service(Scheduling, StateMachine):
         version = _active_version(self._replog_layout, view)
         if request[2:3] == b"?" and (decoded := decode_request(request)).method.startswith("?"):
             run_query = functools.partial(_dispatch, self, view, version=version, time_ms=None)
-            return shell.answer(self._replog_layout, version, decoded, run_query)
+            return cli_queries.answer(self._replog_layout, version, decoded, run_query)
         return _dispatch(self, view, request, version, None)
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:

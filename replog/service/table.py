@@ -23,7 +23,7 @@ from replog.state_machine import KEY_BYTES_MAX
 from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
-from .shapes import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
+from .value_codecs import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -14,10 +14,10 @@ from typing import Any, Final
 from uuid import UUID
 
 from replog.errors import ConfigError
-from replog.service import shapes
+from replog.service import value_codecs
 from replog.service.methods import Method
 from replog.service.service import Service
-from replog.service.shapes import Shape, pack
+from replog.service.value_codecs import Shape, pack
 
 SIMULATION_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
 """The log time at which a simulation starts."""
@@ -107,24 +107,24 @@ class ServiceWorkload:
 
         count = range(random.randint(0, 3) if depth < _DEPTH_MAX else 0)
         match shape:
-            case shapes.Nullable():
+            case value_codecs.Nullable():
                 return inner(shape.parts[0]) if count else None
-            case shapes.Union():
+            case value_codecs.Union():
                 return inner(random.choice(shape.parts))
-            case shapes.Choice():
+            case value_codecs.Choice():
                 return random.choice(shape.values)
-            case shapes.Items():
+            case value_codecs.Items():
                 return shape.classes[0]([inner(shape.parts[0]) for _ in count])
-            case shapes.Fixed():
+            case value_codecs.Fixed():
                 return tuple(map(inner, shape.parts))
-            case shapes.Pairs():
+            case value_codecs.Pairs():
                 return {inner(shape.parts[0]): inner(shape.parts[1]) for _ in count}
-            case shapes.Record():
+            case value_codecs.Record():
                 fields = [field for field in shape.fields if field.is_required or random.random() < 0.5]
                 return shape.classes[0](
                     **{field.alias: self._named(random, field.name, field.shape, depth + 1) for field in fields}
                 )
-            case shapes.Dynamic():
-                return inner(random.choice((shapes.STR, shapes.INT)))
+            case value_codecs.Dynamic():
+                return inner(random.choice((value_codecs.STR, value_codecs.INT)))
         usual, unusual = _POOLS[shape.classes[0]]
         return random.choice(unusual if random.random() < _UNUSUAL_RATE else usual)

@@ -22,7 +22,7 @@ from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
 from replog.service.methods import decode_request
 from replog.service.service import Service
-from replog.service.shapes import pack
+from replog.service.value_codecs import pack
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 

@@ -14,7 +14,7 @@ import attrs
 import pytest
 
 import replog
-from replog.service.shapes import pack
+from replog.service.value_codecs import pack
 from replog.testing import InvariantViolated, Sandbox
 
 from .flags import Conflict, Flag, Flags

@@ -15,7 +15,7 @@ import replog
 from replog.recipes import Locks, Queue
 from replog.sim import ServiceWorkload, run_seed
 from replog.testing import InvariantViolated, Sandbox
-from tests.unit.service.test_shapes import VALUES
+from tests.unit.service.test_value_codecs import VALUES
 
 AUDITED = "tests.unit.recipes.audited:Audited"
 

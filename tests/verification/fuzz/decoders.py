@@ -36,7 +36,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
 from replog.recipes import Store
 from replog.service.methods import decode_request
-from replog.service.shapes import pack
+from replog.service.value_codecs import pack
 from replog.sim import ServiceWorkload
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, End, Rows, decode_frame, encode_frame
 from replog.testing import Sandbox
@@ -45,7 +45,7 @@ from replog.wire.codec import HEADER_BYTES, FrameError, FrameSplitter, Kind, dec
 from replog.wire.status import NodeStatus, decode_status, encode_status
 from tests.certificates import cluster_certificates
 from tests.unit.service.flags import Conflict
-from tests.unit.service.test_shapes import Access, Color, Page, Price, Tree
+from tests.unit.service.test_value_codecs import Access, Color, Page, Price, Tree
 from tests.unit.wire.samples import MEMBERSHIPS, SUBMISSIONS, frames
 
 _Nested = tuple[dict[str, tuple[int, timedelta]], Page[Tree] | Price | set[UUID] | datetime | None, Access]

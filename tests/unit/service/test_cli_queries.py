@@ -11,10 +11,10 @@ from uuid import UUID
 import pytest
 
 import replog
-from replog.service.shapes import pack, unpack
+from replog.service.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
-from .test_shapes import Color, Line, Point
+from .test_value_codecs import Color, Line, Point
 
 
 def echo(hint: Any, texts: dict[str, str], method: str = "echo") -> Any:

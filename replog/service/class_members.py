@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from .annotations import Resolver, type_variables
 from .context import Frame
-from .lookup import METHOD_ATTRIBUTE
+from .method_lookup import METHOD_ATTRIBUTE
 from .methods import MARKER_ATTRIBUTE, Marker, Method
 from .table import Index, Table
 

@@ -19,7 +19,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.service.annotations import Resolver
-from replog.service.shapes import Mismatch, pack, unpack
+from replog.service.value_codecs import Mismatch, pack, unpack
 
 T = TypeVar("T")
 UserId = NewType("UserId", int)

@@ -26,12 +26,12 @@ import msgspec
 
 from replog.errors import Rejected
 
-from . import shapes
+from . import value_codecs
 from .annotations import is_record
-from .layout import Layout
+from .class_members import Layout
 from .methods import Method, Request
 from .rejections import shape_of
-from .shapes import Mismatch, Shape, pack
+from .value_codecs import Mismatch, Shape, pack
 
 _DURATION: Final = re.compile(r"(-?[0-9.]+)(ms|s|m|h|d)?")
 _UNITS_S: Final = {"ms": 0.001, "s": 1, None: 1, "m": 60, "h": 3600, "d": 86_400}
@@ -91,7 +91,7 @@ def _request(method: Method, texts: Mapping[str, str]) -> bytes:
 
 def _from_text(shape: Shape, text: str) -> Any:
     """Read an argument as JSON if that fits its type, and otherwise as a string. A ``str`` is always taken as it is."""
-    if shapes.STR is not (shape.parts[0] if isinstance(shape, shapes.Nullable) else shape):
+    if value_codecs.STR is not (shape.parts[0] if isinstance(shape, value_codecs.Nullable) else shape):
         try:
             return _from_json(shape, json.loads(text, parse_float=Decimal))
         except (TypeError, ValueError, ArithmeticError) as error:
@@ -104,30 +104,30 @@ def _from_json(shape: Shape, data: Any) -> Any:
     """Convert parsed JSON to a value of the shape. Raise if it does not fit."""
     cls: Any = shape.classes[0] if shape.classes else None
     value = data
-    if isinstance(shape, shapes.Nullable):
+    if isinstance(shape, value_codecs.Nullable):
         return None if data is None else _from_json(shape.parts[0], data)
-    if isinstance(shape, shapes.Union):
+    if isinstance(shape, value_codecs.Union):
         for member in sorted(shape.parts, key=lambda member: type(data) not in member.classes):
             try:
                 return _from_json(member, data)
             except (TypeError, ValueError, ArithmeticError):
                 continue
-    elif isinstance(shape, shapes.Dynamic):
+    elif isinstance(shape, value_codecs.Dynamic):
         value = json.loads(json.dumps(data, default=float))
-    elif isinstance(shape, shapes.Record) and isinstance(data, dict):
+    elif isinstance(shape, value_codecs.Record) and isinstance(data, dict):
         fields = {field.name: field for field in shape.fields}
         if unknown := data.keys() - fields.keys():
             raise ValueError(f"{shape.name} has no field {min(unknown)}")
         value = cls(**{fields[name].alias: _from_json(fields[name].shape, item) for name, item in data.items()})
-    elif isinstance(shape, shapes.Pairs) and isinstance(data, dict):
+    elif isinstance(shape, value_codecs.Pairs) and isinstance(data, dict):
         value = {_from_text(shape.parts[0], key): _from_json(shape.parts[1], item) for key, item in data.items()}
-    elif isinstance(shape, shapes.Items) and isinstance(data, list):
+    elif isinstance(shape, value_codecs.Items) and isinstance(data, list):
         value = cls(_from_json(shape.parts[0], item) for item in data)
-    elif isinstance(shape, shapes.Fixed) and isinstance(data, list):
+    elif isinstance(shape, value_codecs.Fixed) and isinstance(data, list):
         value = tuple(_from_json(part, item) for part, item in zip(shape.parts, data, strict=True))
-    elif isinstance(shape, shapes.Bits) and type(data) is int:
+    elif isinstance(shape, value_codecs.Bits) and type(data) is int:
         value = cls(data)
-    elif isinstance(shape, shapes.Choice):
+    elif isinstance(shape, value_codecs.Choice):
         members = [one for one in shape.values if isinstance(one, enum.Enum)]
         value = next((one for one in members if data in (one.name, _to_json(one))), data)
     elif type(data) in (str, int, Decimal):

@@ -325,7 +325,7 @@ def _outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:
     return [member for member in members if member.versions is not None and member.versions.code_problem]
 
 
-def _code_advice(members: Sequence[MemberReport]) -> list[str]:
+def code_advice(members: Sequence[MemberReport]) -> list[str]:
     """Return what to do about members whose code has lost a comparison of results."""
     outvoted = _outvoted(members)
     if not outvoted:
@@ -478,7 +478,7 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
             "check that every node runs the same, deterministic state machine "
             f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(standing)}.'
         )
-    steps += _code_advice(members)
+    steps += code_advice(members)
     if len(silent) == len(members):
         steps.append(
             "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, their "

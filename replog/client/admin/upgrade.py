@@ -19,7 +19,7 @@ from replog.wire.status import NodeVersions
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3
 
-from .cluster_report import ClusterReport
+from .cluster_report import ClusterReport, code_advice
 from .status_poll import look
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -131,7 +131,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         code_in_force=newest.code_in_force,
         is_guarded=newest.is_guarded,
     )
-    return attrs.evolve(status, next_steps=tuple(_next_steps(status, full)))
+    return attrs.evolve(status, next_steps=tuple(code_advice(rows) or _next_steps(status, full)))
 
 
 def _lowest(versions: Sequence[int | None]) -> int | None:

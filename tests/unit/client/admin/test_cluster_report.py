@@ -9,6 +9,7 @@ import attrs
 from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
+from replog.client.admin.upgrade import upgrade_status_of
 from replog.wire.link_progress import HANGS
 from replog.wire.status import NodeVersions
 from tests.unit.cli.clusters import down, up
@@ -415,6 +416,16 @@ def test_a_follower_vouches_for_a_leader_that_has_moved() -> None:
 def test_replacing_a_node_is_not_advised_without_a_quorum() -> None:
     (step,) = judged(up(1), down(2), down(3)).next_steps
     assert "`replog join --replace` needs a quorum" in step
+
+
+def test_upgrade_status_advises_a_rollback_while_a_node_is_outvoted() -> None:
+    old = NodeVersions(code="old")
+    new = NodeVersions(code="new", machine_max=2, code_problem="it computed another result")
+    report = judged(*(attrs.evolve(up(number), versions=one) for number, one in enumerate((old, old, new), 1)))
+    status = upgrade_status_of(report)
+    assert status is not None
+    assert status.next_steps == report.next_steps
+    assert status.next_steps[-1].startswith("start n3 with the code that the others run")
 
 
 def test_a_node_whose_code_was_outvoted_degrades_the_cluster() -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
+from . import compatibility
 from .annotations import Resolver, type_variables
 from .context import Frame
 from .method_lookup import METHOD_ATTRIBUTE
@@ -69,22 +70,37 @@ def _markers(definitions: Sequence[tuple[type, Any]]) -> list[tuple[type, Any, M
     return marked
 
 
+def _check_instantiated(owner: type, name: str, value: Any) -> None:
+    """Reject an attribute that is the class of a table or part. A nested class statement is allowed."""
+    cls = typing.get_origin(value) or value
+    is_member_class = isinstance(cls, type) and issubclass(cls, (Table, Attachable))
+    if is_member_class and cls.__qualname__ != f"{owner.__qualname__}.{name}":
+        written = cls.__name__ if cls is value else f"{cls.__name__}[...]"
+        raise TypeError(
+            f"{owner.__name__}.{name} is the class {written}, not an instance; add parentheses: {name} = {written}()"
+        )
+
+
 class Layout:
     """The members of one service class, by the names under which they are stored and called.
 
     Attributes:
         oldest, version: The range of versions that the class declares.
         previous: The layout that runs while an older version is active, or None.
+        first_served: The oldest version at which this class runs, and not ``previous``.
         drops: The tables of ``previous`` whose rows the migration deletes.
     """
 
     def __init__(self, cls: type, versions: tuple[int, int], previous: Layout | None, drops: Sequence[str]) -> None:
         self.cls, (self.oldest, self.version), self.previous, self.drops = cls, versions, previous, drops
+        self.first_served = self.oldest if previous is None else max(self.oldest, previous.version + 1)
         self.tables: dict[str, Table[Any, Any]] = {}
         self.indexes: list[Index[Any, Any, Any]] = []
         self.methods: dict[str, Method] = {}
         self.invariants: list[tuple[str, Callable[[Any], Any], Attachable | None]] = []
         """Each invariant's name and function, and its part if it belongs to one."""
+        self.compatible_versions: dict[tuple[str, int], int] = {}
+        """Caches ``compatibility.compatible_since``, by method name and version."""
         self._collect(cls, None, _resolver)
         self._by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
         self.unindexed = {name for name, indexes in self._by_table.items() if not indexes}
@@ -98,6 +114,7 @@ class Layout:
         path = "" if part is None else part._replog_path
         for name, definitions in _members(cls).items():
             owner, value = definitions[0]
+            _check_instantiated(owner, name, value)
             if isinstance(value, (Table, Index, Attachable)):
                 value = value if part is None else _own_copy(part, name, value)
                 self._add_attribute(path + name, value, resolver_of(owner), inspect.get_annotations(owner).get(name))
@@ -146,23 +163,31 @@ class Layout:
             method.earlier = earlier
         self.methods[name] = chain[0]
         # The clients and timers find a method's codec through the function, or through the part of a bound method.
-        if part is None:
-            vars(chain[0].function)[METHOD_ATTRIBUTE] = chain[0]
-        else:
-            vars(part)["_replog_methods"][chain[0].function] = chain[0]
+        function = chain[0].function
+        codecs, key = (vars(function), METHOD_ATTRIBUTE) if part is None else (vars(part)["_replog_methods"], function)
+        chain[0].declared_in = [*(codecs[key].declared_in if key in codecs else ()), (self, name)]
+        codecs[key] = chain[0]
+
+    def caller_versions(self, name: str) -> tuple[int, int]:
+        """Return the class's version, and the oldest version in which the method ``name`` has compatible types."""
+        return self.version, compatibility.compatible_since(self, name, self.version)
 
     def _check_versions(self) -> None:
         """Reject declarations that contradict the class's versions."""
         name, previous = self.cls.__name__, self.previous
         if previous is not None and previous.version >= self.version:
             raise TypeError(f"{name} must have a higher version than its previous class, which has {previous.version}")
-        first_served = self.oldest if previous is None else max(self.oldest, previous.version + 1)
         needs = [(method.name, method.since) for method in self.methods.values()]
         needs += [(index.name, index._since) for index in self.indexes]
         for table in self.tables.values():
+            if table._row_version > self.first_served:
+                raise TypeError(
+                    f"the table {table.name} has row_version={table._row_version}, so {name} cannot run at an older "
+                    f"version; declare it: class {name}(..., min_version={table._row_version})"
+                )
             for migration in table._migrations:
                 needs.append((f"the migration of {table.name}", migration.to))
-                if first_served < migration.to <= self.version and migration.down is None:
+                if self.first_served < migration.to <= self.version and migration.down is None:
                     raise TypeError(
                         f"the migration of {table.name} to version {migration.to} needs down=, because {name} runs "
                         f"while version {migration.to - 1} is still active; or name the old class: class {name}(..., "

@@ -30,7 +30,7 @@ from . import value_codecs
 from .annotations import is_record
 from .class_members import Layout
 from .methods import Method, Request
-from .rejections import shape_of
+from .rejections import attributes_of, shape_of
 from .value_codecs import Mismatch, Shape, pack
 
 _DURATION: Final = re.compile(r"(-?[0-9.]+)(ms|s|m|h|d)?")
@@ -54,7 +54,9 @@ def answer(layout: Layout, version: int, request: Request, run_query: Callable[[
         reply = run_query(given["request"]) if request.method == "?query" else given["reply"]
         result = method.decode_reply(reply, is_trusted=False)
     except Rejected as rejection:
-        return json.dumps({"rejected": rejection.rejection_name, "args": _to_json(rejection.args)}).encode()
+        shown = {"rejected": rejection.rejection_name, "args": _to_json(rejection.args)}
+        attributes = {name: value for name, value in attributes_of(rejection).items() if name != "rejection_name"}
+        return json.dumps(shown | ({"attributes": _to_json(attributes)} if attributes else {})).encode()
     return json.dumps({"result": _to_json(result)}).encode()
 
 

@@ -1,8 +1,8 @@
 """Commands, queries and invariants: their decorators, and the encoding of a call and its reply.
 
-A request is the MessagePack array ``[method name, {parameter: value}]``; further items are ignored. It holds only the
-arguments that the caller passed, so adding a parameter with a default changes no request. A reply is ``[0, result]``,
-or ``[1, rejection]``.
+A request is the MessagePack array ``[method name, {parameter: value}, version, compatible since]``. Further items are
+ignored, and the two versions are optional. It holds only the arguments that the caller passed, so adding a parameter
+with a default changes no request. A reply is ``[0, result]``, or ``[1, rejection]``.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
-from typing import Any, Final, Literal, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, overload
 
 import msgspec
 
@@ -19,7 +19,10 @@ from replog.errors import Rejected
 
 from . import rejections
 from .annotations import Resolver, packed_default
-from .value_codecs import NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
+from .value_codecs import ANY, NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
+
+if TYPE_CHECKING:
+    from .class_members import Layout
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RESULT: Final = 0
@@ -88,10 +91,17 @@ def invariant(function: _F, /) -> _F:
 
 
 class Request(msgspec.Struct, array_like=True, gc=False):
-    """A call, with its arguments still as plain data."""
+    """A call, with its arguments still as plain data.
+
+    Attributes:
+        version: The version of the caller's class. It is 0 for a timer or ``replog call``, which have no class.
+        compatible_since: The oldest version in which the method's types are compatible with the caller's.
+    """
 
     method: str
     arguments: dict[str, Any]
+    version: int = 0
+    compatible_since: int = 0
 
 
 _encode_request: Final = msgspec.msgpack.Encoder().encode
@@ -106,8 +116,8 @@ def decode_request(data: bytes) -> Request:
         raise ValueError(f"the bytes are not a call of a service ({error}); use client.call or `replog call`") from None
 
 
-def encode_rejection(rejection: Rejected) -> bytes:
-    return pack((_REJECTION, rejections.unstructure(rejection)))
+def encode_rejection(rejection: Rejected, version: int) -> bytes:
+    return pack((_REJECTION, rejections.unstructure(rejection, version)))
 
 
 class Method:
@@ -119,6 +129,7 @@ class Method:
         part: The part that the method belongs to, or None if it belongs to the service.
         is_public: Whether ``replog call`` lists the method and the simulator calls it. Underscores hide it.
         earlier: The overridden method that runs until version ``since`` is active, or None.
+        declared_in: Each class that has the function, with the method's name there. Subclasses share a function.
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
@@ -126,6 +137,7 @@ class Method:
         self.is_command, self.since = marker.kind == "command", marker.since
         self.is_public = not any(word.startswith("_") for word in name.split("."))
         self.earlier: Method | None = None
+        self.declared_in: list[tuple[Layout, str]] = []
         self._resolver = resolver
         self._title = function.__qualname__.rpartition("<locals>.")[2]
         signature = inspect.signature(function)
@@ -168,9 +180,16 @@ class Method:
 
     # --- the caller's side ---
 
+    @cached_property
+    def _versions(self) -> tuple[int, int]:
+        """The two versions of a request. They span all classes that share the function, and thus its types."""
+        found = [layout.caller_versions(name) for layout, name in self.declared_in]
+        return max(version for version, _ in found), min(since for _, since in found)
+
     def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
         """Validate the arguments of a call and return the request."""
-        return _encode_request((self.name, self.unstructure(self._bind(args, kwargs))))
+        version, since = self._versions
+        return _encode_request((self.name, self.unstructure(self._bind(args, kwargs)), version, since))
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost
@@ -212,11 +231,12 @@ class Method:
             status, plain = unpack(reply)
             if status == _RESULT:
                 return self.result.structure(plain)
-            rejection = rejections.structure(plain, self._resolver.names_seen_by(self.function), is_trusted=is_trusted)
+            scope, versions = self._resolver.names_seen_by(self.function), [one.version for one, _ in self.declared_in]
+            rejection = rejections.structure(plain, scope, versions, is_trusted=is_trusted)
         except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(
-                f"{self._title} ran, but its reply is not a {self.result.name} ({error}); check that the cluster runs "
-                "the same service and version as this program"
+                f"{self._title} ran, but its reply does not fit this program's types ({error}); check that the "
+                "cluster runs the same service and version as this program"
             ) from error
         try:
             raise rejection
@@ -252,4 +272,9 @@ class Method:
         try:
             return pack((_RESULT, self.result.unstructure(result)))
         except Mismatch as error:
+            if self.result is ANY:
+                raise TypeError(
+                    f"{self._title} returned a value that needs a return annotation (the result{error.path} {error}); "
+                    f"annotate the result, as in `def {self.function.__name__}(...) -> {type(result).__name__}:`"
+                ) from None
             raise error.of(f"{self._title}: the result") from None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from typing import Any
 
@@ -23,9 +23,9 @@ from .value_codecs import Dynamic, Mismatch, Shape
 class _Detail(Dynamic):
     """The arguments of a rejection: ``Any``, and also records and enums, stored as ``[name, value, None]``."""
 
-    def __init__(self, *scopes: Mapping[str, Any]) -> None:
+    def __init__(self, *scopes: Mapping[str, Any], is_strict: bool = False) -> None:
         super().__init__()
-        self._scopes = (*scopes, known_classes)
+        self._scopes, self._is_strict = (*scopes, known_classes), is_strict
 
     def unstructure(self, value: Any) -> Any:
         if _is_named(type(value)):
@@ -37,7 +37,15 @@ class _Detail(Dynamic):
             return super().structure(plain)
         name, value, _ = plain
         cls = next((scope[name] for scope in self._scopes if _is_named(scope.get(name))), None)
-        return value if cls is None else shape_of(cls).structure(value)
+        return value if cls is None else shape_of(cls, is_strict=self._is_strict).structure(value)
+
+
+def attributes_of(rejection: Rejected) -> dict[str, Any]:
+    """Return the attributes that travel with a rejection."""
+    found = {name: value for name, value in vars(rejection).items() if not name.startswith("__")}
+    if attrs.has(cls := type(rejection)):
+        found |= {field.name: getattr(rejection, field.name) for field in attrs.fields(cls)}
+    return found
 
 
 def _is_named(cls: object) -> bool:
@@ -45,41 +53,42 @@ def _is_named(cls: object) -> bool:
 
 
 @cache
-def shape_of(cls: Any) -> Shape:
+def shape_of(cls: Any, *, is_strict: bool = False) -> Shape:
     """Return the shape of a record or enum class that is known only from a value."""
-    return Resolver(known_classes).shape(cls, "an argument of a rejection")
+    return Resolver(known_classes, is_strict=is_strict).shape(cls, "an argument of a rejection")
 
 
 _ENCODER = _Detail()
 
 
-def unstructure(rejection: Rejected) -> list[Any]:
-    """Return the name, arguments and attributes of a rejection as plain data."""
-    cls = type(rejection)
-    attributes = {name: value for name, value in vars(rejection).items() if not name.startswith("__")}
-    if attrs.has(cls):
-        attributes |= {field.name: getattr(rejection, field.name) for field in attrs.fields(cls)}
+def unstructure(rejection: Rejected, version: int) -> list[Any]:
+    """Return the name, arguments and attributes of a rejection as plain data, followed by the active version."""
+    cls, attributes = type(rejection), attributes_of(rejection)
     try:
-        return [cls.rejection_name, _ENCODER.unstructure(rejection.args), _ENCODER.unstructure(attributes)]
+        return [cls.rejection_name, _ENCODER.unstructure(rejection.args), _ENCODER.unstructure(attributes), version]
     except Mismatch as error:
         raise error.of(f"{cls.__name__} cannot be sent to the caller: its argument") from rejection
 
 
-def structure(plain: list[Any], scope: Mapping[str, Any], *, is_trusted: bool) -> Rejected:
+def structure(plain: list[Any], scope: Mapping[str, Any], versions: Collection[int], *, is_trusted: bool) -> Rejected:
     """Recreate a rejection. ``scope`` has the names that the called method can see, which decide between equal names.
 
     An unknown class becomes a plain ``Rejected`` with the same ``rejection_name``. The constructor does not run,
     because its parameters need not be the exception's ``args``. Untrusted data can create only records that
     a service has already used, and not any class of a module.
+
+    No annotation declares the records in a rejection, so a node cannot check them against the caller's. If the active
+    version is not among the caller's ``versions``, an unknown field is therefore an error: it may have been renamed.
     """
-    name, arguments, attributes = plain
+    name, arguments, attributes, version = plain
     candidates = [cls for cls in _subclasses(Rejected) if cls.rejection_name == name]
     cls = max(
         reversed(candidates),
         key=lambda cls: (scope.get(cls.__name__) is cls, cls.__module__ == scope.get("__name__")),
         default=Rejected,
     )
-    detail = _Detail(scope, getattr(sys.modules.get(cls.__module__), "__dict__", {})) if is_trusted else _Detail()
+    module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    detail = _Detail(scope, module, is_strict=version not in versions) if is_trusted else _Detail()
     rejection = cls.__new__(cls)
     fields = {**detail.structure(attributes), "args": detail.structure(arguments)}
     for field, value in (fields if candidates else {**fields, "rejection_name": name}).items():

@@ -11,18 +11,21 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from replog.errors import SchemaChanged
 
 from . import value_codecs
-from .class_members import Layout
 from .context import Frame
 from .table import stored_prefix
 from .value_codecs import Shape
 
+if TYPE_CHECKING:
+    from .class_members import Layout
+
+_ROW_VERSION: Final = "the row version"
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
 
@@ -55,6 +58,7 @@ def _schema(layout: Layout, version: int) -> Schema:
     for name, table in layout.tables.items():
         facts = schema[name] = dict(_facts(table._codec.key, "key", ()))
         facts |= _facts(table._row_shape(version), "row", ())
+        facts[_ROW_VERSION] = Fact(str(table._row_version_at(version)))
         for index in layout.indexes_of(table, version):
             facts[f"the index {index.name}"] = Fact("unique" if index._is_unique else "not unique", "row")
         for migration in table._migrations:
@@ -94,19 +98,39 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
             yield from _facts(part, f"{path}[{position}]", inner)
 
 
+def is_extension(old: Shape, new: Shape) -> bool:
+    """Return whether ``new`` equals ``old``, except for added fields with defaults and members of enums and unions."""
+    return not any(_table_differences(dict(_facts(old, "value", ())), dict(_facts(new, "value", ())), oldest=1))
+
+
+def _wrong_old(layout: Layout, name: str, version: int) -> str:
+    """Name the ``old=`` that declares a table's rows at ``version``. Return an empty string if there is none."""
+    table = layout.tables[name]
+    to = next((migration.to for migration in table._migrations if migration.to > version), None)
+    declaration = f"{name}.migrate(to={to}, old={table._row_shape(version).name})"
+    return "" if to is None else f"old= in {declaration} must be the row type that version {version} stores"
+
+
 def check_steps(layout: Layout) -> None:
-    """Raise ``TypeError`` if a table differs from that of the previous class and has no migration."""
+    """Check that a service class can read the rows of the class that it names with the keyword ``previous=``.
+
+    That class is the code of the earlier version. It runs until the new version is activated, so it wrote the rows.
+
+    Raises:
+        TypeError: A table has another key type, or another row type and no migration from the earlier one.
+    """
     if layout.previous is None:
         return
     version = layout.previous.version
     before, after = _schema(layout.previous, version), _schema(layout, version)
     for name in before.keys() & after.keys():
-        for path, problem in _table_differences(before[name], after[name], layout):
+        for path, problem in _table_differences(before[name], after[name], layout.oldest):
             if path.startswith(("key", "row")):
                 advice = f"{name}.migrate(to={version + 1}, ...)" if path.startswith("row") else "a new table"
+                cause = _wrong_old(layout, name, version) if path.startswith("row") else ""
                 raise TypeError(
                     f"{layout.cls.__name__} cannot read the rows of {layout.previous.cls.__name__}: in the table "
-                    f"{name}, {path} {problem}. Declare {advice}"
+                    f"{name}, {path} {problem}{f'; {cause}' if cause else f'. Declare {advice}'}"
                 )
 
 
@@ -114,35 +138,43 @@ def check(frame: Frame, layout: Layout, described: bytes) -> None:
     """Raise ``SchemaChanged`` unless the code reads the state as the code that ``described`` came from did."""
     schemas = msgspec.json.decode(described, type=dict[int, Schema])
     stored = schemas[max(version for version in schemas if version <= frame.version)]
-    problems = list(_differences(frame, stored, layout)) or list(_stale_indexes(frame))
+    problems = list(_differences(frame, stored, layout)) or [(problem, "") for problem in _stale_indexes(frame)]
     if problems:
         name, new = layout.cls.__name__, max(frame.version + 1, layout.version)
-        raise SchemaChanged(
-            f"{name} does not match the stored rows of version {frame.version}: {'; '.join(problems)}. No row was "
-            f"changed. Go back to the earlier code, or declare the change: class {name}(replog.Service, version={new}) "
+        general = (
+            f"Go back to the earlier code, or declare the change: class {name}(replog.Service, version={new}) "
             f"with table.migrate(to={new}, ...) for a changed row, index(..., since={new}) for a new index, or "
             "previous=OldClass for a changed or removed index or table."
         )
+        advice = dict.fromkeys(f"The cause: {cause}." if cause else general for _, cause in problems)
+        raise SchemaChanged(
+            f"{name} does not match the stored rows of version {frame.version}: "
+            f"{'; '.join(problem for problem, _ in problems)}. No row was changed. {' '.join(advice)}"
+        )
 
 
-def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[str]:
+def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple[str, str]]:
+    """Yield each difference, with its cause if that is known."""
     wanted = _schema(frame.layout, frame.version)
     for name, before in stored.items():
         if name not in wanted:
             if any(frame.state.scan(stored_prefix(f"{name}/"))):  # an unused table can go, as in a rollback
-                yield f"the table {name} was removed"
+                yield f"the table {name} was removed", ""
             continue
         reported: list[str] = []
-        for path, problem in _table_differences(before, wanted[name], layout):
+        for path, problem in _table_differences(before, wanted[name], layout.oldest):
             if not any(path.startswith((f"{one}.", f"{one}[", f"{one}(", f"{one} ")) for one in reported):
                 reported.append(path)
-                yield f"in the table {name}, {path} {problem}"
+                cause = _wrong_old(frame.layout, name, frame.version) if path.startswith("row") else ""
+                if path == _ROW_VERSION and int(wanted[name][path].text) < int(before[path].text):
+                    cause = f"without its migrate line, {name} needs Table[...](row_version={before[path].text})"
+                yield f"in the table {name}, {path} {problem}", cause
 
 
-def _table_differences(before: dict[str, Fact], after: dict[str, Fact], layout: Layout) -> Iterator[tuple[str, str]]:
+def _table_differences(before: dict[str, Fact], after: dict[str, Fact], oldest: int) -> Iterator[tuple[str, str]]:
     for path, fact in before.items():
         if path not in after:
-            is_finished = path.startswith("the migration") and int(path.rpartition(" ")[2]) <= layout.oldest
+            is_finished = path.startswith("the migration") and int(path.rpartition(" ")[2]) <= oldest
             yield from () if is_finished else [(path, "was removed")]
         elif after[path].text != fact.text:
             yield path, f"was {fact.text} and is now {after[path].text}"

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final, ParamSpec, Self
 from replog.errors import Rejected
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 
-from . import cli_queries, schema
+from . import cli_queries, compatibility, schema
 from . import migration as row_migration
 from .annotations import Unresolved
 from .class_members import Attachable, Layout, scope_of
@@ -215,6 +215,7 @@ def _compile(layout: Layout) -> None:
         _compile(layout.previous)
     layout.compile()
     schema.check_steps(layout)
+    compatibility.check_methods(layout)
 
 
 def _active_version(layout: Layout, view: Any) -> int:
@@ -237,6 +238,8 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
     if version != layout.version or (method := layout.methods.get(request.method)) is None:
         method, layout = layout.method(request.method, version), layout.at(version)
         service = _instance(service, layout)
+    if request.version != version and request.version:
+        compatibility.check_caller(layout, request, version)
     if not method.is_command:
         time_ms = None
     elif time_ms is None:
@@ -250,7 +253,7 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
     except Rejected as rejection:
         if method.is_command:
             state.discard_writes()
-        return encode_rejection(rejection)
+        return encode_rejection(rejection, version)
     finally:
         running.reset(token)
 

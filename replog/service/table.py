@@ -1,7 +1,8 @@
 """Typed, ordered tables in the replicated state, and their secondary indexes.
 
-A row is stored under ``name/`` followed by its encoded key. Its value is ``[version, row]``, where ``version`` is the
-service version that wrote it, so a reader knows which migrations the row still needs.
+A row is stored under ``name/`` followed by its encoded key. Its value is ``[version, row]``. The *row version* is the
+service version of the last migration that the row has had, or 1. From it a reader knows which migrations the row still
+needs, and a watcher knows whether its own row type is out of date.
 
 An index entry is stored under ``table#index/`` followed by the encoded value and the row's encoded key. Its value is
 that key again, because long values and keys are shortened in the entry's own key.
@@ -18,7 +19,7 @@ from operator import itemgetter
 from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
 
 from replog.errors import Rejected
-from replog.state_machine import KEY_BYTES_MAX
+from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 
 from . import keys
 from .annotations import Resolver
@@ -71,12 +72,15 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     Args:
         name: The name under which the rows are stored. Defaults to the attribute's name.
+        row_version: The version of the table's last migration, once you have deleted its ``migrate`` line.
     """
 
-    def __init__(self, *, name: str = "") -> None:
+    def __init__(self, *, name: str = "", row_version: int = 1) -> None:
+        if type(row_version) is not int or row_version < 1:
+            raise ValueError(f"row_version must be a version number of at least 1, not {row_version!r}")
         if name and not name.isidentifier():
             raise ValueError(f"a table's name must be a Python identifier, not {name!r}")
-        self.name = name
+        self.name, self._row_version = name, row_version
         self._prefix = b""
         self._migrations: list[RowMigration] = []
 
@@ -107,7 +111,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             old: The row type before that version.
             up: Converts an old row to a new one.
             down: Converts a new row back. Until ``to`` is active, rows must be stored as the old code stores them. It
-                is not needed if the service names the old class with ``previous=``.
+                is not needed if the service names the old class with ``previous=``, which it must do if an existing
+                method takes or returns the changed class.
 
         Raises:
             ValueError: ``to`` is below 2, or already has a migration.
@@ -116,7 +121,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if type(to) is not int or to < 2 or any(migration.to == to for migration in self._migrations):
             raise ValueError(f"to must be a version of at least 2 that has no migration yet, not {to!r}")
         if self._prefix:
-            raise TypeError(f"declare the table {self.name} again in the class that migrates it")
+            raise TypeError(
+                f"migrate was called on the table {self.name} of a class that is already defined, which would change "
+                f"that class too. In the body of the new class, declare {self.name} = replog.Table[Key, NewRow]() and "
+                "call migrate on that table"
+            )
         self._migrations = sorted([*self._migrations, RowMigration(to, old, up, down)], key=itemgetter(0))
 
     def _attach(self, name: str, resolver: Resolver, annotation: Any) -> None:
@@ -127,6 +136,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     def _inherit_migrations(self, previous: Table[Any, Any]) -> None:
         """Take over the migrations of the previous class's table, for rows that are several versions old."""
         inherited = [one._replace(resolver=one.resolver or previous._resolver) for one in previous._migrations]
+        self._row_version = max(self._row_version, previous._row_version)
         merged = {migration.to: migration for migration in (*inherited, *self._migrations)}
         self._migrations = sorted(merged.values(), key=itemgetter(0))
 
@@ -170,6 +180,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Return the shape in which ``version`` of the service stores rows."""
         return next((shape for to, shape in self._codec.old_rows.items() if to > version), self._codec.row)
 
+    def _row_version_at(self, version: int) -> int:
+        """Return the row version that is written while ``version`` of the service is active."""
+        return max([self._row_version, *(migration.to for migration in self._migrations if migration.to <= version)])
+
     def _encode_row(self, row: Any, version: int) -> bytes:
         shape = self._codec.row
         try:
@@ -177,7 +191,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                 if migration.to > version and migration.down is not None:
                     shape.unstructure(row)
                     row, shape = migration.down(row), self._codec.old_rows[migration.to]
-            return pack((version, shape.unstructure(row)))
+            row_version = self._row_version_at(version) if self._migrations else self._row_version
+            return pack((row_version, shape.unstructure(row)))
         except Mismatch as error:
             raise error.of(f"{self.name}[...]") from None
 
@@ -235,7 +250,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
                 f"{len(stored_key) - len(self._prefix):,}; store long values in the row"
             )
         is_plain = type(row) is codec.row.plain_class and not codec.old_rows
-        data = pack((frame.version, row)) if is_plain else self._encode_row(row, frame.version)
+        data = pack((self._row_version, row)) if is_plain else self._encode_row(row, frame.version)
         if frame.time_ms is not None and not frame.loans and self.name in frame.layout.unindexed:
             frame.state.put(stored_key, data)
         else:
@@ -343,7 +358,17 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         Args:
             key: The stored key.
             value: The stored row, or None for a deletion.
+
+        Raises:
+            TypeError: The row has had a migration that this class lacks, or needs one that this class no longer has.
         """
+        newest = self._row_version_at(VERSION_MAX)
+        if value is not None and not self._row_version <= (version := unpack(value)[0]) <= newest:
+            advice = "upgrade this program" if version > newest else "wait until the cluster has migrated its rows"
+            raise TypeError(
+                f"the cluster stores a row of the table {self.name} as version {version} of the service declares it, "
+                f"and this program has the row type of version {newest}; {advice}"
+            )
         return self._key_of(key), None if value is None else self._decode_row(value)
 
     def only(self, key: K) -> Selection[K, V]:

@@ -27,7 +27,8 @@ def call(
 
     A value is JSON, except that strings, dates, UUIDs and enum members need no quotes. A duration is a number of
     seconds, or has a unit, as in 500ms or 2h. Invalid arguments exit with code 2 and never enter the log. A rejection
-    is printed with its arguments and exits with code 4. With --json, the result is wrapped in an object.
+    is printed with its arguments and attributes, and exits with code 4. With --json, the result is wrapped in an
+    object.
 
     Example: `replog call set name=dark value=on ttl=1h`
 

@@ -196,7 +196,7 @@ def test_the_caller_gets_the_class_that_the_method_sees_or_the_base_class() -> N
         Sandbox(Flags()).call(Flags.set, "a", "b", expect=7)
     assert not isinstance(raised.value, homonym)
     with pytest.raises(replog.Rejected) as unknown:
-        codec.decode_reply(pack([1, ["Newer", ["tuple", [["int", 3]]], ["dict", []]]]))
+        codec.decode_reply(pack([1, ["Newer", ["tuple", [["int", 3]]], ["dict", []], 1]]))
     assert (type(unknown.value), unknown.value.rejection_name, unknown.value.args) == (replog.Rejected, "Newer", (3,))
 
 

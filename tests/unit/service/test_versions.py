@@ -166,8 +166,15 @@ def test_calls_between_migration_steps_see_all_rows(new: Any, monkeypatch: pytes
             assert sandbox.call(new.having, balance) == [one for one in balances if balances[one] == balance]
     assert balances[8] > 5
 
-    class Finished(Methods, replog.Service, version=2, min_version=2):
+    class Forgetful(replog.Service, version=2, min_version=2):
         accounts = replog.Table[int, Account]()
+        by_balance = accounts.index(lambda account: account.balance)
+
+    with pytest.raises(replog.SchemaChanged, match="row_version=2"):
+        sandbox.restart(Forgetful())
+
+    class Finished(Methods, replog.Service, version=2, min_version=2):
+        accounts = replog.Table[int, Account](row_version=2)
         by_balance = accounts.index(lambda account: account.balance)
 
     sandbox.restart(Finished())  # every row was rewritten, so the migration can go

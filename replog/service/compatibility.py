@@ -1,0 +1,96 @@
+"""Decides which versions of a service can call a method, and refuses a caller whose types differ from the cluster's.
+
+A request names two versions: that of the caller's class, and the oldest one in which the method had compatible types.
+The side with the newer code knows what changed, so one of the two numbers always decides. The check runs before the
+method, so a refused command has no effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from . import schema
+from .value_codecs import Choice, Record, Shape
+
+if TYPE_CHECKING:
+    from .class_members import Layout
+    from .methods import Method, Request
+
+
+def compatible_since(layout: Layout, name: str, version: int) -> int:
+    """Return the oldest version from which the types of a method have had only additions up to ``version``."""
+    if (name, version) not in layout.compatible_versions:
+        layout.compatible_versions[name, version] = _find_compatible_since(layout, name, version)
+    return layout.compatible_versions[name, version]
+
+
+def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
+    running = layout.at(version)
+    method = running.method(name, version)
+    start = max(method.since, 1 if running.previous is None else running.previous.version + 1)
+    if start <= running.oldest:
+        return running.oldest
+    try:
+        before = running.method(name, start - 1)
+    except LookupError:
+        return start
+    pairs = [(shape, method.parameters[key]) for key, shape in before.parameters.items() if key in method.parameters]
+    if all(schema.is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
+        return max(running.oldest, compatible_since(running, name, start - 1))
+    return start
+
+
+def check_caller(layout: Layout, request: Request, version: int) -> None:
+    """Raise ``TypeError`` if the caller's types for a method differ from those of the active ``version``."""
+    service = layout.cls.__name__
+    if version < request.compatible_since:
+        raise TypeError(
+            f"the client calls {request.method} as version {request.version} of {service} declares it, which needs "
+            f"version {request.compatible_since}, and version {version} is active. The call did not run. Use the class "
+            f"of version {version} until you have run `replog upgrade activate {request.compatible_since}`"
+        )
+    if request.version < version and request.version < (since := compatible_since(layout, request.method, version)):
+        raise TypeError(
+            f"the client has version {request.version} of {service}, and {request.method} needs at least version "
+            f"{since} now that version {version} is active. The call did not run. Upgrade the client"
+        )
+
+
+def check_methods(layout: Layout) -> None:
+    """Raise ``TypeError`` if a method would use a migrated class while the version before the migration is active.
+
+    ``down`` converts only stored rows. Such a method would accept and return other bytes than the old code does.
+    """
+    for table in layout.tables.values():
+        for migration in table._migrations:
+            if migration.to <= layout.first_served:
+                continue
+            old, new = (_classes(table._row_shape(version)) for version in (migration.to - 1, migration.to))
+            for method in _methods_before(layout, migration.to):
+                used = {cls for shape in (*method.parameters.values(), method.result) for cls in _classes(shape)}
+                if changed := used & (new - old):
+                    name = layout.cls.__name__
+                    raise TypeError(
+                        f"{name}.{method.name} takes or returns {min(cls.__name__ for cls in changed)}, which the "
+                        f"migration of {table.name} introduces in version {migration.to}. down= converts only stored "
+                        "rows, so old and new nodes would disagree during the upgrade. Keep the old class and name it: "
+                        f"class {name}(..., version={layout.version}, previous=OldClass). If the method is new, mark "
+                        f"it with since={migration.to}"
+                    )
+
+
+def _classes(shape: Shape) -> set[type]:
+    """Return the record and enum classes within a shape."""
+    named = (part for part in shape.walk() if isinstance(part, (Record, Choice)))
+    return {cls for part in named for cls in part.classes if cls.__module__ != "builtins"}
+
+
+def _methods_before(layout: Layout, version: int) -> Iterator[Method]:
+    """Yield the methods of a class, including overridden ones, that can run before ``version`` is active."""
+    method: Method | None
+    for method in layout.methods.values():
+        while method is not None:
+            if method.since < version:
+                yield method
+            method = method.earlier if method.since > layout.first_served else None

@@ -31,7 +31,7 @@ def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any
     for value in WRONG:
         with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: value})
-    if not isinstance(field.default, bool):
+    if "bool" not in str(field.type):
         with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: True})
     if field.default is not None:

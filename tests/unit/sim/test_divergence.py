@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from functools import partial
+from unittest import mock
 
 import attrs
 import pytest
 
 from replog.paxos.ballot import NodeId, Slot
+from replog.sim import swarm
+from replog.sim.code_versions import Code
 from replog.sim.host.host import Host
 from replog.sim.host.options import DiskFaultParameters
 from replog.sim.runner import Simulation
@@ -28,20 +32,13 @@ class Signed(Register):
         return reply
 
 
-class SignedWorkload(RegisterWorkload):
-    """One replica's machine; each has its own workload."""
-
-    def __init__(self, hand: bytes) -> None:
-        self._hand = hand
-
-    def machine(self) -> Signed:
-        return Signed(self._hand)
-
-
-def simulate(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]], dict[NodeId, Host]]:
+def simulate(
+    seed: int, hands: dict[int, bytes], fingerprint: str = ""
+) -> tuple[dict[NodeId, set[str]], dict[NodeId, Host]]:
     """What each of three nodes told of its state in one life, and how they stand a while after its faults have ended.
 
-    ``hands`` are by node, the usual one where there is none.
+    ``hands`` are by node, the usual one where there is none. All nodes report ``fingerprint``. Without one, they
+    compare digests in heartbeats, as a cluster does before its upgrade is finalized.
     """
     told: dict[NodeId, set[str]] = defaultdict(set)
 
@@ -53,12 +50,14 @@ def simulate(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]]
     def look_away(_node: NodeId, _slot: Slot, _digest: bytes) -> None:
         """States differ: that is what the nodes have to find."""
 
-    simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=0, trace=hear)
+    with mock.patch.multiple(swarm, DEPLOY_RATE=0, OLD_CLUSTER_RATE=0, UPGRADE_RATE=0):
+        simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=0, trace=hear)
+    simulation.checker.deploys.on_computed = lambda *_: None
     simulation.checker.on_applied = look_away  # type: ignore[method-assign]
     faults, hosts, scheduler = simulation.faults, simulation.hosts, simulation.scheduler
     faults._mix = ["crash", "crash_all", "pause", "partition", "one_way_cut", "flap", "slow_disk", "hand_over"]
     for node, host in hosts.items():
-        host.workload = SignedWorkload(hands.get(node, b""))
+        host.code = Code(fingerprint, partial(Signed, hands.get(node, b"")))
         host.options.node = attrs.evolve(
             host.options.node, log_tail_slots=10_000
         )  # a state that is fetched would make two odd ones of one
@@ -82,20 +81,22 @@ def simulate(seed: int, hands: dict[int, bytes]) -> tuple[dict[NodeId, set[str]]
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))]
 
 
+@pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_odd_one_ends_after_every_fault(seed: int) -> None:
+def test_the_odd_one_ends_after_every_fault(seed: int, fingerprint: str) -> None:
     """And only it; the others know that they are right."""
-    told, hosts = simulate(seed, {2: b"n2"})
+    told, hosts = simulate(seed, {2: b"n2"}, fingerprint)
     assert "state_diverged" in told[NodeId(2)]
     replicas = {node: host.replica for node, host in hosts.items()}
     assert replicas.pop(NodeId(2)) is None
     assert [replica is not None and replica.contradiction for replica in replicas.values()] == [None] * len(replicas)
 
 
+@pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_three_states_are_told_after_every_fault(seed: int) -> None:
+def test_three_states_are_told_after_every_fault(seed: int, fingerprint: str) -> None:
     """By all three, for as long as it is so."""
-    told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"})
+    told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"}, fingerprint)
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))
     up = [replica for node in (1, 2, 3) if (replica := hosts[NodeId(node)].replica) is not None]
     assert len(up) == 3

@@ -128,9 +128,10 @@ def test_a_set_that_is_iterated_over_is_found() -> None:
 
 def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
     """A process has one machine, which stays when its state is replaced."""
-    result = run_seed(37, state_machine="tests.unit.sim.broken_machines:Remembers", changes=False)
-    assert result.violation is not None
-    assert result.violation.checker == "equal digest"
+    machine = "tests.unit.sim.broken_machines:Remembers"
+    results = (run_seed(seed, state_machine=machine, changes=False) for seed in range(100))
+    violation = next(result.violation for result in results if result.violation)  # only some seeds install a snapshot
+    assert violation.checker == "equal digest"
 
 
 def test_a_state_that_is_used_wrongly_is_found_at_the_first_command() -> None:

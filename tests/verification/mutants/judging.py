@@ -32,7 +32,7 @@ _TESTS_S_MAX = 600.0
 _SEEDS_S_MAX = 1_800.0
 """Lives that take longer have noticed a bug that loops: 2,000 of them take some minutes."""
 _MEMORY_BYTES_MAX = 4 * 2**30
-_PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "--assert=plain", "--tb=line")
+_PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:replog", "--assert=plain", "--tb=line")
 _OUT_OF_DATE = re.compile(
     r"NameError|AttributeError: (?!'NoneType')|TypeError: .*(keyword argument|positional argument|not callable)"
 )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar,
 
 from replog.service.method_lookup import method_of
 
-from .arguments import timeout_checked
+from .arguments import min_slot_checked, timeout_checked
 
 if TYPE_CHECKING:
     from replog.service.service import Service
@@ -94,7 +94,7 @@ class _View:
         if consistency not in (None, "linearizable", "stale"):
             raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r:.100}")
         common = {} if timeout is None else {"timeout": timeout_checked(timeout)}
-        reading = {"consistency": consistency, "min_slot": min_slot}
+        reading = {"consistency": consistency, "min_slot": None if min_slot is None else min_slot_checked(min_slot)}
         self.submit = partial(client.submit, **common)
         self.query = partial(client.query, **common, **{name: one for name, one in reading.items() if one is not None})
 

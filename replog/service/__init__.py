@@ -10,5 +10,5 @@ defined, and adds nothing to consensus or storage.
 - ``class_members`` collects the members of a class, and ``service`` dispatches to them.
 - ``schema`` detects changes that would reinterpret stored rows, and ``migration`` rewrites rows and indexes.
 - ``compatibility`` refuses a caller whose version of a method has other types than the active version.
-- ``cli_queries`` answers the built-in queries of ``replog call``.
+- ``cli_queries`` answers the built-in queries of ``replog call`` and ``replog watch``.
 """

@@ -1,4 +1,4 @@
-"""The built-in queries behind ``replog call``, which has no access to the service's classes.
+"""The built-in queries behind ``replog call`` and ``replog watch``, which have no access to the service's classes.
 
 A node converts the command line's text to a request, and a reply to JSON. Both are queries, so invalid arguments never
 enter the log and the JSON is not part of the digest. Their names start with ``?``, which no method's name can.
@@ -7,6 +7,8 @@ enter the log and the JSON is not part of the digest. Their names start with ``?
     ?encode {method, arguments}      [is a command, request], or a message if the arguments are invalid
     ?render {method, reply}          the reply as JSON
     ?query  {method, request}        runs a query, and renders its reply
+    ?tables                          the names of the tables, as JSON
+    ?rows   {table, changes}         stored [key, row] pairs as JSON; the row of a deletion is null
 """
 
 from __future__ import annotations
@@ -43,6 +45,11 @@ def answer(layout: Layout, version: int, request: Request, run_query: Callable[[
     if request.method == "?methods":
         methods = sorted(layout.at(version).methods.items())
         return json.dumps([_listing(method) for _, method in methods if method.is_public]).encode()
+    if request.method == "?tables":
+        return json.dumps(sorted(layout.at(version).tables)).encode()
+    if request.method == "?rows":
+        table = layout.at(version).tables[given["table"]]
+        return json.dumps([_to_json(table.decode_change(key, row)) for key, row in given["changes"]]).encode()
     if request.method == "?encode":
         try:
             method = layout.method(given["method"], version)

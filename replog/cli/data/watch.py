@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from cyclopts import Parameter
 
 from replog.cli.support import payloads
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import note, print_json, print_line
-from replog.errors import ConfigError
+from replog.errors import CommandFailed, ConfigError
 
 if TYPE_CHECKING:
-    from replog.client import WatchBatch
+    from replog.client import Client, WatchBatch
+
+_DECODED_BYTES_MAX: Final = 64 * 1024
+"""How many bytes of rows one query sends to a node for decoding. A larger row is sent alone."""
 
 
 def watch(
@@ -31,10 +34,13 @@ def watch(
     Each line is `put KEY VALUE` or `delete KEY`. With --json, each batch is one object on one line, with its cursor and
     with keys and values in hex.
 
+    If PREFIX is the name of a table of a typed service, only its rows are watched, and keys and rows are printed as
+    JSON. With --json, each change then also has `is_deleted`.
+
     Example: `replog watch flags/`
 
     Args:
-        prefix: The key prefix. By default, all keys are watched.
+        prefix: The key prefix, or the name of a table. By default, all keys are watched.
         after: Resume after a cursor that --json printed.
         once: Exit after the snapshot, or with --after, after the first batch.
         is_hex: Read the prefix, and print keys and values, in hexadecimal.
@@ -57,17 +63,74 @@ async def _watch(
     from replog.client import connect
 
     async with connect(endpoints, name="replog watch") as client:
+        table = None if is_hex else await _table_named(client, prefix, timeout_s)
         try:
-            batches = client.watch(prefix, after=after, timeout=timeout_s)
+            batches = client.watch(prefix if table is None else prefix + b"/", after=after, timeout=timeout_s)
         except ValueError as error:
             raise ConfigError(f"{error}.") from None
         async for batch in batches:
-            if is_json:
-                _print_json(batch)
+            if table is not None:
+                _print_rows(batch, await _decode(client, table, batch, timeout_s), is_json=is_json)
+            elif is_json:
+                _print_json(batch, [{"key": change.key, "value": change.value} for change in batch.changes])
             else:
                 _print_text(batch, is_hex=is_hex)
             if is_once and batch.is_complete:
                 return
+
+
+async def _table_named(client: Client, prefix: bytes, timeout_s: float) -> str | None:
+    """Return ``prefix`` as text if the cluster runs a service with a table of that name, otherwise None."""
+    import msgspec
+
+    name = prefix.decode(errors="replace")
+    if not all(word.isidentifier() for word in name.split(".")):
+        return None
+    try:
+        reply = await client.query(msgspec.msgpack.encode(("?tables", {})), timeout=timeout_s)
+        return name if name in msgspec.json.decode(reply, type=list[str]) else None
+    except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+async def _decode(
+    client: Client, table: str, batch: WatchBatch[bytes, bytes], timeout_s: float
+) -> list[dict[str, Any]]:
+    """Have a node, which has the service's classes, convert the changes of a batch to JSON values."""
+    import json
+
+    import msgspec
+
+    chunks: list[list[tuple[bytes, bytes | None]]] = []
+    free_bytes = 0
+    for change in batch.changes:
+        size_bytes = len(change.key) + len(change.value or b"")
+        if size_bytes > free_bytes:
+            chunks.append([])
+            free_bytes = _DECODED_BYTES_MAX
+        chunks[-1].append((change.key, change.value))
+        free_bytes -= size_bytes
+    rows = []
+    for chunk in chunks:
+        request = msgspec.msgpack.encode(("?rows", {"table": table, "changes": chunk}))
+        rows += json.loads(await client.query(request, timeout=timeout_s))
+    return [
+        {"key": key, "value": row, "is_deleted": change.value is None}
+        for change, (key, row) in zip(batch.changes, rows, strict=True)
+    ]
+
+
+def _print_rows(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]], *, is_json: bool) -> None:
+    import json
+
+    if is_json:
+        _print_json(batch, changes)
+        return
+    if batch.reset:
+        note(f"snapshot at slot {batch.slot:,}")
+    for change in changes:
+        key = json.dumps(change["key"])
+        print_line(f"delete {key}" if change["is_deleted"] else f"put {key} {json.dumps(change['value'])}")
 
 
 def _print_text(batch: WatchBatch[bytes, bytes], *, is_hex: bool) -> None:
@@ -80,7 +143,6 @@ def _print_text(batch: WatchBatch[bytes, bytes], *, is_hex: bool) -> None:
         )
 
 
-def _print_json(batch: WatchBatch[bytes, bytes]) -> None:
-    changes = [{"key": change.key, "value": change.value} for change in batch.changes]
+def _print_json(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]]) -> None:
     position = {"slot": batch.slot, "cursor": batch.cursor, "reset": batch.reset, "is_complete": batch.is_complete}
     print_json(position | {"changes": changes}, is_line=True)

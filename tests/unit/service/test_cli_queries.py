@@ -14,6 +14,7 @@ import replog
 from replog.service.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
+from .flags import Flags
 from .test_value_codecs import Color, Line, Point
 
 
@@ -77,3 +78,12 @@ def test_text_becomes_a_value_and_json(hint: Any, text: str, shown: object) -> N
 )
 def test_invalid_text_is_refused(hint: Any, texts: dict[str, str], method: str, message: str) -> None:
     assert message in echo(hint, texts, method)["refused"]
+
+
+def test_stored_rows_become_json() -> None:
+    sandbox = Sandbox(Flags())
+    sandbox.call(Flags.set, "dark", "on")
+    assert json.loads(sandbox.query(pack(["?tables", {}]))) == ["flags"]
+    ((key, row),) = sandbox._store.scan(b"flags/", None)
+    reply = sandbox.query(pack(["?rows", {"table": "flags", "changes": [[key, row], [key, None]]}]))
+    assert json.loads(reply) == [["dark", {"value": "on", "revision": 1}], ["dark", None]]

@@ -70,8 +70,8 @@ class ServiceWorkload:
         return self._service()
 
     def command(self, random: Random, client: int, number: int) -> bytes:
-        """Return a call of a random command. The service ignores the two numbers that make it unique."""
-        return pack((*self._call(random, self._commands), client, number))
+        """Return a call of a random command. It names no versions, and ends with two numbers that make it unique."""
+        return pack((*self._call(random, self._commands), 0, 0, client, number))
 
     def query(self, random: Random, client: int) -> bytes:
         """Return a call of a random query. For a service without queries, ask for its list of methods."""

@@ -39,6 +39,14 @@ def test_generated_arguments_fit_every_supported_type(hint: Any) -> None:
     assert {sandbox.submit(command).reply for command in commands} == {b"\x92\x00\xc0"}
 
 
+def test_the_numbers_that_make_a_command_unique_are_not_read_as_versions() -> None:
+    class Idle(replog.Service):
+        @replog.command
+        def wait(self) -> None: ...
+
+    assert Sandbox(Idle()).submit(ServiceWorkload(Idle).command(Random(0), 7, 9)).reply == b"\x92\x00\xc0"
+
+
 class Lease(replog.Service):
     """Forgets to cancel a timer, which then frees a seat that was paid for."""
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from . import compatibility
 from .annotations import Resolver, type_variables
 from .context import Frame
 from .method_lookup import METHOD_ATTRIBUTE
@@ -165,12 +164,8 @@ class Layout:
         # The clients and timers find a method's codec through the function, or through the part of a bound method.
         function = chain[0].function
         codecs, key = (vars(function), METHOD_ATTRIBUTE) if part is None else (vars(part)["_replog_methods"], function)
-        chain[0].declared_in = [*(codecs[key].declared_in if key in codecs else ()), (self, name)]
+        chain[0].declared_in = list(codecs[key].declared_in) if key in codecs else []
         codecs[key] = chain[0]
-
-    def caller_versions(self, name: str) -> tuple[int, int]:
-        """Return the class's version, and the oldest version in which the method ``name`` has compatible types."""
-        return self.version, compatibility.compatible_since(self, name, self.version)
 
     def _check_versions(self) -> None:
         """Reject declarations that contradict the class's versions."""

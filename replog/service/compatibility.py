@@ -8,14 +8,18 @@ method, so a refused command has no effect.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from functools import partial
 
 from . import schema
+from .class_members import Layout
+from .methods import Method, Request
 from .value_codecs import Choice, Record, Shape
 
-if TYPE_CHECKING:
-    from .class_members import Layout
-    from .methods import Method, Request
+
+def declare_versions(layout: Layout) -> None:
+    """Tell the methods of a new class which versions their requests name."""
+    for name, method in layout.methods.items():
+        method.declared_in.append((layout.version, partial(compatible_since, layout, name, layout.version)))
 
 
 def compatible_since(layout: Layout, name: str, version: int) -> int:

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, overload
+from typing import Any, Final, Literal, NamedTuple, TypeVar, overload
 
 import msgspec
 
@@ -20,9 +20,6 @@ from replog.errors import Rejected
 from . import rejections
 from .annotations import Resolver, packed_default
 from .value_codecs import ANY, NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
-
-if TYPE_CHECKING:
-    from .class_members import Layout
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RESULT: Final = 0
@@ -129,7 +126,8 @@ class Method:
         part: The part that the method belongs to, or None if it belongs to the service.
         is_public: Whether ``replog call`` lists the method and the simulator calls it. Underscores hide it.
         earlier: The overridden method that runs until version ``since`` is active, or None.
-        declared_in: Each class that has the function, with the method's name there. Subclasses share a function.
+        declared_in: For each class that has the function, its version and a function that returns the oldest version
+            with compatible types. Subclasses share a function.
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
@@ -137,7 +135,7 @@ class Method:
         self.is_command, self.since = marker.kind == "command", marker.since
         self.is_public = not any(word.startswith("_") for word in name.split("."))
         self.earlier: Method | None = None
-        self.declared_in: list[tuple[Layout, str]] = []
+        self.declared_in: list[tuple[int, Callable[[], int]]] = []
         self._resolver = resolver
         self._title = function.__qualname__.rpartition("<locals>.")[2]
         signature = inspect.signature(function)
@@ -183,8 +181,7 @@ class Method:
     @cached_property
     def _versions(self) -> tuple[int, int]:
         """The two versions of a request. They span all classes that share the function, and thus its types."""
-        found = [layout.caller_versions(name) for layout, name in self.declared_in]
-        return max(version for version, _ in found), min(since for _, since in found)
+        return max(version for version, _ in self.declared_in), min(since() for _, since in self.declared_in)
 
     def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
         """Validate the arguments of a call and return the request."""
@@ -231,7 +228,7 @@ class Method:
             status, plain = unpack(reply)
             if status == _RESULT:
                 return self.result.structure(plain)
-            scope, versions = self._resolver.names_seen_by(self.function), [one.version for one, _ in self.declared_in]
+            scope, versions = self._resolver.names_seen_by(self.function), [version for version, _ in self.declared_in]
             rejection = rejections.structure(plain, scope, versions, is_trusted=is_trusted)
         except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(

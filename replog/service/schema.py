@@ -11,19 +11,17 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from replog.errors import SchemaChanged
 
 from . import value_codecs
+from .class_members import Layout
 from .context import Frame
 from .table import stored_prefix
 from .value_codecs import Shape
-
-if TYPE_CHECKING:
-    from .class_members import Layout
 
 _ROW_VERSION: Final = "the row version"
 SAMPLED_ROWS: Final = 16

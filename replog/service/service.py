@@ -159,6 +159,7 @@ class Service(Scheduling, StateMachine):
         inherited = cls._replog_layout
         before, drops = (inherited.previous, inherited.drops) if previous is None else (previous._replog_layout, drops)
         cls._replog_layout = Layout(cls, version_range(cls), before, drops)
+        compatibility.declare_versions(cls._replog_layout)
         if "violations" in vars(cls):
             cls.violations = _with_tables(cls.violations)  # type: ignore[method-assign]
         with suppress(Unresolved):  # the module may define the name further down

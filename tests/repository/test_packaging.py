@@ -57,13 +57,14 @@ def test_an_index_can_sort_it(metadata: email.message.Message) -> None:
 
 
 def test_an_extra_that_is_offered_installs_something_that_runs(metadata: email.message.Message) -> None:
-    """Certificates, tracing, the shop's web part; the benchmarks are no part of a wheel, so they have none."""
-    assert metadata.get_all("Provides-Extra", []) == ["otel", "tls", "web"]
+    """Certificates, tracing, fixtures, the shop's web part; the benchmarks are no part of a wheel, so they have none."""
+    assert metadata.get_all("Provides-Extra", []) == ["otel", "pytest", "tls", "web"]
 
 
-def test_both_commands_are_installed(wheel: zipfile.ZipFile) -> None:
+def test_both_commands_and_the_pytest_plugin_are_installed(wheel: zipfile.ZipFile) -> None:
     assert about(wheel, "entry_points.txt").split() == [
         "[console_scripts]", "replog", "=", "replog.cli:main", "shop", "=", "shop_sm.cli:main",
+        "[pytest11]", "replog", "=", "replog.pytest_plugin",
     ]  # fmt: skip
 
 

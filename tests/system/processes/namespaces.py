@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 from trio._core._thread_cache import THREAD_CACHE
 
-from replog.local_cluster import LocalCluster
+from replog.local_cluster import LocalCluster, start_child
 from replog.paxos.ballot import NodeId
 
 from .load import MACHINE
@@ -192,6 +192,8 @@ def run_inside(network: Network, program: Callable[[], Awaitable[None]]) -> None
             # Threads that were begun in here stay in here, and trio lends them to the next test: it would reach nobody.
             THREAD_CACHE._idle_workers.clear()
 
+    # The first child creates the thread that starts all later ones. That thread must not be born in the namespace.
+    start_child(["true"]).wait()
     thread = threading.Thread(target=run)
     thread.start()
     thread.join()

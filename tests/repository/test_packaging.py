@@ -57,7 +57,7 @@ def test_an_index_can_sort_it(metadata: email.message.Message) -> None:
 
 
 def test_an_extra_that_is_offered_installs_something_that_runs(metadata: email.message.Message) -> None:
-    """Certificates, tracing, fixtures, the shop's web part; the benchmarks are no part of a wheel, so they have none."""
+    """Tracing, fixtures, certificates and the shop's web part. The benchmarks are not in the wheel."""
     assert metadata.get_all("Provides-Extra", []) == ["otel", "pytest", "tls", "web"]
 
 

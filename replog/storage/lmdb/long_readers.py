@@ -54,7 +54,7 @@ def oldest_reader(env: lmdb.Environment) -> tuple[int, int] | None:
 
 
 class ReaderWatch:
-    """Follows the oldest reader of one LMDB file."""
+    """Measures how much an LMDB file has grown since its oldest open read transaction began."""
 
     def __init__(self) -> None:
         self._oldest: tuple[int, int] | None = None

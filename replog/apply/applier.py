@@ -70,7 +70,7 @@ from .time_slice import Pace, never
 from .timer_runner import TimerRunner
 from .timers import Timers
 from .tracebacks import TracebackLog
-from .verification_ledger import CodeState, Ledger, Refutation
+from .verified_results import CodeState, Ledger, Refutation
 from .version_gate import VersionGate
 from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
 
@@ -168,7 +168,7 @@ class Applier:
         self.code = code
         self._ledger, self._history = Ledger(store, code), CommandHistory()
         self.verified_through = self.applied_through
-        """The last slot whose results may leave this node, unless the state is refuted (``verification_ledger``)."""
+        """The last slot whose results may leave this node, unless the state is refuted (``verified_results``)."""
         self.code_state: CodeState | None = self._ledger.state
         """The code in force, the guard and the newest certificate; None before cluster version 10."""
         self.refutation: Refutation | None = None

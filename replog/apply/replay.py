@@ -27,7 +27,7 @@ from .applier import Applier
 from .compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
 from .executor import Outcome
 from .outcomes import Replies
-from .verification_ledger import CodeState, Refutation
+from .verified_results import CodeState, Refutation
 from .versions import CLUSTER_VERSION_10
 
 

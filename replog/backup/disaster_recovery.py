@@ -27,8 +27,8 @@ from replog.backup.salvage import ProgressCallback, Survey, survey, values_left
 from replog.backup.segment_file import chains, digests_of
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
-from replog.paxos.disaster_recovery import stranded
 from replog.paxos.membership import Membership
+from replog.paxos.recoverable_slots import stranded
 from replog.paxos.values import NO_OP, stamp_of
 from replog.storage.datadir.from_snapshot import found_cluster
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity

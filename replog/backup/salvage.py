@@ -19,9 +19,9 @@ import attrs
 
 from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
-from replog.paxos.disaster_recovery import RecoverableLog, SurvivingLog, has_quorum, judge
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
+from replog.paxos.recoverable_slots import RecoverableLog, SurvivingLog, has_quorum, judge
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
 from replog.storage.datadir.genesis import read_genesis_file
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted

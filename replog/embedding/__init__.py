@@ -8,8 +8,8 @@ The replica always runs on trio: in the program's event loop if that is trio, an
 failure of the replica always reaches the program.
 """
 
-from .context import open_replica as open_replica
 from .leadership import Term as Term
+from .lifecycle import open_replica as open_replica
 from .replica import EmbeddedReplica as EmbeddedReplica
 from .runner import check_certificate as check_certificate
 from .runner import run_replica as run_replica

@@ -25,9 +25,9 @@ from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import ChangeMembers, ClientClosed, ClientMessages, ClientOpened
-from replog.node.interface.jobs import SendPiece
 from replog.node.interface.label_authorization import label_refusal
 from replog.node.interface.ports import ClientPort
+from replog.node.interface.state_store_jobs import SendPiece
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.node.state_jobs.witnesses import REASON

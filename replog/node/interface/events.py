@@ -19,7 +19,7 @@ from replog.wire.client_messages import ClientMessage
 from replog.wire.version_negotiation import BASE_PROFILE, BASE_WIRE_VERSION, Profile
 
 from .authorization import ALL_ROLES, Role
-from .jobs import Job
+from .state_store_jobs import Job
 
 
 class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):

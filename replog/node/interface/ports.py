@@ -18,7 +18,7 @@ from replog.paxos.messages import AcceptedSlot, Message
 
 from .address_book import Route
 from .client_link import ClientLink
-from .jobs import Job
+from .state_store_jobs import Job
 
 
 class LogPort(Protocol):

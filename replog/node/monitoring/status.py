@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from replog.apply.metadata import Restored
-from replog.apply.verification_ledger import CodeState
+from replog.apply.verified_results import CodeState
 from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory

@@ -12,7 +12,7 @@ import msgspec
 
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import ClientMessages, PeerMessages
-from replog.node.interface.jobs import (
+from replog.node.interface.state_store_jobs import (
     BeginInstall,
     Job,
     OpenSnapshot,

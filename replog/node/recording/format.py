@@ -21,7 +21,7 @@ import msgspec
 
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Restored
-from replog.apply.verification_ledger import CodeState, Refutation
+from replog.apply.verified_results import CodeState, Refutation
 from replog.apply.versions import LocalVersions, Versions
 from replog.errors import ConfigError
 from replog.node.interface.events import (

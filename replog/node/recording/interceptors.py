@@ -26,8 +26,8 @@ from replog.node.driver.apply_queue import COUNTED
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route
 from replog.node.interface.client_link import ClientLink
-from replog.node.interface.jobs import Job
 from replog.node.interface.ports import ClientPort, LogPort, PeerPort, Ports, StatePort
+from replog.node.interface.state_store_jobs import Job
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.describe import describe_message, describe_write
 from replog.paxos.effects import LogWrite, ReadSlots

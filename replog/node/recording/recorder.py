@@ -32,7 +32,7 @@ from replog.node.interface.events import (
     SlotsRead,
     StateJobDone,
 )
-from replog.node.interface.jobs import Job, OpenSnapshot, ReadChunk, Scrub
+from replog.node.interface.state_store_jobs import Job, OpenSnapshot, ReadChunk, Scrub
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.recovered_state import Recovered
 from replog.process.logger import Logger

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import trio
 
 from replog.node.interface.events import Event, StateJobDone
-from replog.node.interface.jobs import Job
+from replog.node.interface.state_store_jobs import Job
 from replog.storage.state.interface import StateStore
 
 from .threads import in_thread

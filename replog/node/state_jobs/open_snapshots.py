@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from replog.node.interface.client_link import ClientLink
-from replog.node.interface.jobs import Asked
+from replog.node.interface.state_store_jobs import Asked
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.replica import Replica
 from replog.storage.state.interface import StateSnapshot

@@ -22,7 +22,7 @@ from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
 from replog.node.interface.client_link import SendToClient
-from replog.node.interface.jobs import (
+from replog.node.interface.state_store_jobs import (
     Asked,
     BeginInstall,
     CompactState,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.node.interface.client_link import ClientLink
-from replog.node.interface.jobs import Asked, SendPiece
+from replog.node.interface.state_store_jobs import Asked, SendPiece
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk
 

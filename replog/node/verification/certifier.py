@@ -4,7 +4,7 @@ One ``Certifier`` lives for one ballot. It asks all members for their digests on
 result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
 needs.
 
-The log decides what counts (``apply.verification_ledger``), so an entry that is lost, repeated or late does no harm.
+The log decides what counts (``apply.verified_results``), so an entry that is lost, repeated or late does no harm.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.submissions import Certificate, CodeInForce, Guard, VerificationEntry
-from replog.apply.verification_ledger import Basis, CodeState
+from replog.apply.verified_results import Basis, CodeState
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, NodeId
 from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound

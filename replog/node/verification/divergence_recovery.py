@@ -12,7 +12,7 @@ from typing import Final
 
 from replog.apply.applier import Applier
 from replog.apply.recent_results import describe_difference
-from replog.apply.verification_ledger import Refutation
+from replog.apply.verified_results import Refutation
 from replog.node.event_log import EventLog
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, node_name

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from replog.apply.submissions import Certificate, MalformedSubmission, decode_submission, first_bytes_of
-from replog.apply.verification_ledger import Basis
+from replog.apply.verified_results import Basis
 from replog.node.clients.position import NodePosition
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, MalformedValue, decode_value

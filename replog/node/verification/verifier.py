@@ -1,6 +1,6 @@
 """Connects verified replies to the driver: holds replies back, answers the leader, and reacts to the ledger.
 
-``apply.verification_ledger`` knows which results are verified. ``Certifier`` does the leader's work, and
+``apply.verified_results`` knows which results are verified. ``Certifier`` does the leader's work, and
 ``Recovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs one call
 per slot and one exchange of digests per heartbeat interval.
 """
@@ -14,7 +14,7 @@ from typing import Final
 
 from replog.apply.executor import Outcome
 from replog.apply.submissions import holds_only_verification
-from replog.apply.verification_ledger import Basis, CodeState, Refutation
+from replog.apply.verified_results import Basis, CodeState, Refutation
 from replog.errors import StateDiverged
 from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients

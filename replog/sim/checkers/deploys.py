@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from replog.apply.verification_ledger import Basis, CodeState
+from replog.apply.verified_results import Basis, CodeState
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.sim.code_versions import Behaviour
 

@@ -21,7 +21,7 @@ from replog.node.interface.events import (
     StateJobDone,
     Written,
 )
-from replog.node.interface.jobs import BeginInstall, CompactState, Flush, Job, PrepareInstall, StoreChunk
+from replog.node.interface.state_store_jobs import BeginInstall, CompactState, Flush, Job, PrepareInstall, StoreChunk
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots

@@ -11,7 +11,7 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.submissions import ActivateCluster, Certificate
-from replog.apply.verification_ledger import Basis
+from replog.apply.verified_results import Basis
 from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State

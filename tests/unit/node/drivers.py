@@ -24,8 +24,8 @@ from replog.node.interface.events import (
     SlotsRead,
     StateJobDone,
 )
-from replog.node.interface.jobs import Flush, Job
 from replog.node.interface.ports import Ports
+from replog.node.interface.state_store_jobs import Flush, Job
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, Slot

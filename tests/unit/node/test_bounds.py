@@ -14,7 +14,7 @@ from replog.node.clients.registry import SESSIONS_A_LINK_MAX
 from replog.node.driver.client_dispatch import HAND_OVER_INTERVAL_S
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages, PeerMessages
-from replog.node.interface.jobs import Flush, Scrub
+from replog.node.interface.state_store_jobs import Flush, Scrub
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, Slot
 from replog.paxos.messages import Heartbeat, HeartbeatReply
 from replog.state_machine import Command, State, StateMachine, StateView

@@ -16,7 +16,7 @@ from replog.node.interface.validation import check_peer_messages
 from replog.paxos.ballot import NodeId
 from replog.paxos.messages import DigestReport, VerificationMessage
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
-from tests.unit.apply.test_verification_ledger import Log, flush
+from tests.unit.apply.test_verified_results import Log, flush
 from tests.verification.scenarios.stage import Stage
 
 from .wire_values import kinds_of, message_values

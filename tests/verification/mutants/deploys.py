@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from .planting import Change, Mutant
 
-LEDGER = "apply/verification_ledger.py"
+LEDGER = "apply/verified_results.py"
 TALLY = "node/verification/digest_tally.py"
 CERTIFIER = "node/verification/certifier.py"
 VERIFIER = "node/verification/verifier.py"
 RECOVERY = "node/verification/divergence_recovery.py"
 READS = "node/clients/reads.py"
-LEDGER_TESTS = ("tests/unit/apply/test_verification_ledger.py",)
+LEDGER_TESTS = ("tests/unit/apply/test_verified_results.py",)
 TALLY_TESTS = ("tests/unit/node/verification/test_digest_tally.py",)
 
 

@@ -17,7 +17,7 @@ from crc32c import crc32c
 
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import Commands, Submission, decode_submission
-from replog.apply.verification_ledger import CodeState
+from replog.apply.verified_results import CodeState
 from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions

@@ -24,7 +24,7 @@ from replog.node.interface.events import (
     StateJobDone,
     StopApplying,
 )
-from replog.node.interface.jobs import BeginInstall, PrepareInstall, ReadChunk, StoreChunk
+from replog.node.interface.state_store_jobs import BeginInstall, PrepareInstall, ReadChunk, StoreChunk
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import ReceivedChunk
 from replog.paxos.messages import (

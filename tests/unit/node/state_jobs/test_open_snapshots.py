@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.node.interface.events import ClientMessages, Compacted
-from replog.node.interface.jobs import Asked, SendPiece
+from replog.node.interface.state_store_jobs import Asked, SendPiece
 from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, OpenSnapshots
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import SendChunk

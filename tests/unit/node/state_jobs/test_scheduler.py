@@ -6,7 +6,7 @@ import pytest
 
 from replog.errors import StorageFull
 from replog.node.interface.events import PeerMessages, StateJobDone
-from replog.node.interface.jobs import Flush
+from replog.node.interface.state_store_jobs import Flush
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.storage.state.interface import BARE_KEY
 from replog.storage.state.memory_store import MemorySnapshot

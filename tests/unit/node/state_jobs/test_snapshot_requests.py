@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from replog.node.interface.jobs import SendPiece
+from replog.node.interface.state_store_jobs import SendPiece
 from replog.node.state_jobs.snapshot_requests import SAVERS_MAX, SnapshotRequests
 from replog.paxos.ballot import NodeId
 from replog.paxos.effects import SendChunk

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.apply.applier import Applier
-from replog.apply.verification_ledger import Refutation
+from replog.apply.verified_results import Refutation
 from replog.paxos.ballot import NodeId, Slot
 from tests.verification.scenarios.stage import Stage
 

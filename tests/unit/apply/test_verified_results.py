@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply import recent_results, verification_ledger
+from replog.apply import recent_results, verified_results
 from replog.apply.applier import Applier
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.recent_results import describe_difference
 from replog.apply.replay import replay
 from replog.apply.submissions import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
-from replog.apply.verification_ledger import Basis
+from replog.apply.verified_results import Basis
 from replog.apply.versions import founding_entry
 from replog.errors import Refused
 from replog.paxos.ballot import Slot
@@ -190,7 +190,7 @@ def test_an_applier_without_a_fingerprint_only_notices_a_contradiction() -> None
 
 
 def test_memory_is_bounded_when_no_certificate_comes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(verification_ledger, "DIGESTS_MAX", 8)
+    monkeypatch.setattr(verified_results, "DIGESTS_MAX", 8)
     log = Log()
     for _ in range(20):
         slot = log.add(b"same")

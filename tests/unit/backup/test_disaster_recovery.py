@@ -195,7 +195,9 @@ async def test_the_recovered_cluster_lives(quick_path: Path) -> None:
         verify_recovered(plan, directory, make_machine=Ledger, sessions=SessionOptions())
     held = open_directory(left[0])
     (left[0] / ORIGIN_FILE).unlink()
-    held.open_log().recover()
+    log = held.open_log()
+    log.recover()
+    log.close()
     held.close()
     with pytest.raises(Refused, match="has changed since"):
         recover(plan, quick_path / "again", make_machine=Ledger, sessions=SessionOptions())

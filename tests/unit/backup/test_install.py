@@ -202,7 +202,7 @@ def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, b
         install_backup(backup, directory)
 
 
-@pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 300_000])
+@pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 200_000])
 def test_a_disk_without_room_is_left_as_it_was(quick_path: Path, backup: Path, left_bytes: int) -> None:
     """Wherever it ends; no other folder would do, and what a state left behind would take room from the node."""
     with small_disk(quick_path / "disk", "16m") as disk:

@@ -57,10 +57,10 @@ async def test_the_archiver_waits_out_a_failing_disk_and_a_hung_command(
     def fail_once(owner: object, name: str, code: int) -> None:
         real, errors = getattr(owner, name), [OSError(code, os.strerror(code))]
 
-        def failing(*arguments: object) -> object:
+        def failing(*arguments: object, **options: object) -> object:
             if errors:
                 raise errors.pop()
-            return real(*arguments)
+            return real(*arguments, **options)
 
         monkeypatch.setattr(owner, name, failing)
 

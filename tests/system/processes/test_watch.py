@@ -11,13 +11,11 @@ import threading
 from contextlib import aclosing
 from pathlib import Path
 
-import msgspec
 import pytest
 import trio
 
 import replog
 import replog.blocking
-from replog.apply.submissions import Tick
 from replog.ports import free_ports
 from tests.unit.node.feed_machine import Scripted, script
 
@@ -159,10 +157,11 @@ async def test_timers_and_cursors_through_the_command_line_tools_and_a_restore(t
         cluster.client(options=PATIENT) as client,
     ):
         endpoints = "--endpoints", cluster.endpoints[0]
-        await client.submit(script(("k/a", "1"), ("soon", 0, script(("k/b", "2"))), ("late", 10**9, script())))
+        timers = ("soon", 0, script(("k/b", "2"))), ("late", 10**9, script())
+        receipt = await client.submit(script(("k/a", "1"), *timers))
         async with aclosing(client.follow()) as log:
-            async for entry in log:  # the tick is an entry without commands
-                if entry.value.endswith(msgspec.msgpack.encode(Tick())):
+            async for entry in log:  # the next slot, a tick or a certificate, fires the timer and has no commands
+                if entry.slot > receipt.slot:
                     assert replog.decode_entry(entry).commands == ()
                     break
         assert await run_command("watch", "k/", "--once", *endpoints) == "put k/a 1\nput k/b 2\n"

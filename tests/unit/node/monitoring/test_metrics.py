@@ -27,6 +27,7 @@ from replog.node.monitoring.metrics import METRICS
 from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
 from replog.paxos.effects import LogWrite
 from replog.paxos.replica import ReplicaStatistics
+from replog.process import operating_system
 from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
 from tests.unit.node.stage import DEADLINE_S, Member, eventually, stage
@@ -80,7 +81,7 @@ async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pyt
     async with stage(tmp_path, count=1) as cluster:
         node = cluster[1].node
         assert "\nprocess_resident_memory_bytes " in metrics(node)
-        monkeypatch.setattr(metrics_module, "open", hidden, raising=False)
+        monkeypatch.setattr(operating_system, "open", hidden, raising=False)
         text = metrics(node)
     assert "\nprocess_resident_memory_bytes " not in text
     assert "\nprocess_cpu_seconds_total " in text

@@ -28,7 +28,7 @@ APPLIED = [
     "handlers/accounts",
     "handlers/checkout",
     "handlers/cancellations",
-    "handlers/lookups",
+    "handlers/record_queries",
     "handlers/idempotency",
     "model/pricing",
     "model/validation",

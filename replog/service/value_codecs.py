@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import enum
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -54,7 +55,7 @@ class Mismatch(TypeError):
         return TypeError(f"{subject}{self.path} {self}")
 
 
-class Shape:
+class Shape(ABC):
     """The values that one annotation allows.
 
     Attributes:
@@ -69,13 +70,13 @@ class Shape:
     parts: Sequence[Shape] = ()
     plain_class: type | None = None
 
+    @abstractmethod
     def unstructure(self, value: Any) -> Any:
         """Convert a value to plain data. Raise ``Mismatch`` if it has the wrong type."""
-        raise NotImplementedError
 
+    @abstractmethod
     def structure(self, plain: Any, _type: object = None) -> Any:
         """Convert plain data to a value, or raise if it is malformed. cattrs passes the second argument."""
-        raise NotImplementedError
 
     def walk(self) -> list[Shape]:
         """Return this shape and every shape nested in it, once each."""

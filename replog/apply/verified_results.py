@@ -38,7 +38,7 @@ REPORTED_DIGESTS: Final = 16
 
 
 class Basis(enum.IntEnum):
-    """What a certificate rests on."""
+    """The kind of agreement from which the leader made a certificate."""
 
     QUORUM = 0
     """A quorum of voters computed the digest."""

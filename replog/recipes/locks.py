@@ -2,7 +2,7 @@
 
 Every client that holds or waits for a lock has a *claim* with a ticket and a lease. The claim with the lowest ticket
 holds the lock, and its ticket is the fencing token. ZooKeeper's lock recipe works the same way. Waiters watch a second
-table that changes only when a lock changes hands, so renewals wake nobody.
+table that changes only when a lock changes hands, so renewals wake no waiter.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ def compact(
     """Return the space of deleted data to the disk (defragment), one node at a time, while the cluster serves.
 
     Each node copies its live rows into a new file, and deletes old log slots except those that the archive lacks. It
-    needs no more room than its live data, and the free pages in its files count. A crash or Ctrl-C loses nothing. The
+    needs no more space than its live data, and the free pages in its files count. A crash or Ctrl-C loses nothing. The
     timeout limits how long a node may make no progress. Exits with code 4 if a node was not compacted.
 
     Example: `replog compact --endpoints 10.0.0.1:7101`

@@ -48,7 +48,7 @@ def create(
 
     Args:
         target: A directory, created if absent, in which each backup gets a unique name; a file name that ends in
-            .backup; or - for stdout. For stdout or a pipe, TMPDIR needs room for the backup.
+            .backup; or - for stdout. For stdout or a pipe, TMPDIR needs space for the backup.
         node: The node to read from. Defaults to a learner or a follower.
         directory: Read directly from the data directory of a running node on this host. This halves the work and puts
             none of it on the node.

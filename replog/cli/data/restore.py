@@ -50,7 +50,7 @@ def restore(
     Example: `replog restore latest.backup data --member n1=10.0.0.1:7101`
 
     Args:
-        backup: A file written by `replog backup create`, or - for stdin. For a piped backup, TMPDIR needs room for it.
+        backup: A file written by `replog backup create`, or - for stdin. For a piped backup, TMPDIR needs space for it.
         directory: The node's new data directory. It must be empty or absent.
         node: The node that this directory is for.
         member: A voter of the new cluster. Repeat for each voter. Defaults to the members in the backup.

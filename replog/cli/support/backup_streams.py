@@ -133,7 +133,7 @@ def readable_backup(path: Path) -> Iterator[Path]:
         copy = folder / "piped.backup"
         with (
             nullcontext(sys.stdin.buffer) if path == STANDARD else path.open("rb") as source,
-            needing_space(copy, "Set TMPDIR to a directory with room for the backup, or name a backup file."),
+            needing_space(copy, "Set TMPDIR to a directory with space for the backup, or name a backup file."),
         ):
             _spool(source, copy)
         try:

@@ -59,7 +59,7 @@ async def compact_node(
         problem = f"it runs replog {before.version}, which cannot compact its files; upgrade it first."
         return _result(before, before, [problem])
     node = _Compactor(address, before, timeout_s, on_progress, tls)
-    log_problem = await node.compact("log")  # first, because its copy is small and the state's needs room
+    log_problem = await node.compact("log")  # first, because its copy is small and it frees space for the state's copy
     state_problem = await node.compact("state")
     if log_problem and not state_problem:
         log_problem = await node.compact("log")

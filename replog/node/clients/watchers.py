@@ -45,7 +45,7 @@ _PAUSE_PER_BATCH_S: Final = 0.001
 _PAUSE_PER_ITEM_S: Final = 0.000_002
 """The pause for each write that a round reads or sends, and for each watcher that it examines."""
 WATCH_PROGRESS_S: Final = 0.5
-"""How often watchers without changes are told their position. With very many watchers the interval is longer."""
+"""How often the leader sends their position to watchers without changes. Very many watchers lengthen it."""
 
 
 class _Phase(enum.Enum):

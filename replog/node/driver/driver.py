@@ -505,7 +505,7 @@ class Driver:
     def _on_swapped(self, applied_through: Slot) -> None:
         """Switch to a snapshot received from a peer, and start dropping the log entries that the snapshot replaces.
 
-        The Paxos core is told that the installation is complete only after the log has been updated (P6).
+        The driver reports the finished installation to the Paxos core only after the log has been updated (P6).
         """
         self.watchers.before_state_replaced()
         self.apply_queue.on_snapshot_installed()

@@ -62,7 +62,7 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     yield Check("agreed", "its state differs from another node's" if replica.contradiction is not None else "")
     if (credentials := node.transport.trust.credentials) is not None:
         is_expired = credentials.valid_until < datetime.now(UTC)
-        yield Check("certificate", "its certificate has expired, so nobody can connect" if is_expired else "")
+        yield Check("certificate", "its certificate has expired, so connections to it fail" if is_expired else "")
     if is_strict:
         yield Check(
             "quorum", "" if replica.is_quorum_heard else "it has no contact with a leader that reaches a quorum"

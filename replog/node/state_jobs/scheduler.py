@@ -193,7 +193,7 @@ class StateJobs:
         """Return whether applying must wait for a flush (backpressure), and if so schedule one immediately.
 
         This limits memory use and the replay after a restart to twice ``unflushed_keys_max`` keys, including those that
-        an earlier flush is writing. On a disk with little room the limit is lower, so that each flush fits.
+        an earlier flush is writing. On a nearly full disk the limit is lower, so that each flush fits.
         """
         keys = self._position.applier.unflushed_keys
         if keys < self._options.unflushed_keys_max and (keys < self.space.flush_keys_max or self.is_full):

@@ -1,6 +1,6 @@
-"""Admission control by disk space: keep enough room that commands which delete data can always be stored (sans-IO).
+"""Admission control by disk space: keep enough available that commands which delete data always fit (sans-IO).
 
-| Room for the state | The leader proposes |
+| Available space for the state | The leader proposes |
 |---|---|
 | Plenty | Every submission, unexamined |
 | Short: a few of the largest slots could use it up | Submissions whose writes fit, as a trial run shows |
@@ -24,16 +24,16 @@ from replog.paxos.replica import Replica
 from replog.storage.state.interface import UNLIMITED_BYTES, StateStore
 
 SHORT_BYTES: Final = 3 * SLOT_WRITES_BYTES_MAX
-"""The room beyond the reserve below which submissions are examined: what can be applied before a flush ends."""
+"""With less than this beyond the reserve, the leader examines submissions. One flush can write this much."""
 _FLUSH_BYTES_PER_KEY: Final = 8192
-"""A changed key may rewrite a page of 4 KiB, and one flush should take at most half of the room."""
+"""A changed key may rewrite a page of 4 KiB, and one flush should take at most half of the available space."""
 _FLUSH_KEYS_MIN: Final = 1024
 _LAST_MARGIN_BYTES: Final = 8 * 2**20
-"""The most room that the writes of a submission which shrinks the state must leave."""
+"""The upper limit of the space that must remain after the writes of a submission that shrinks the state."""
 
 
 class SpaceGuard:
-    """Follows the room for the state, and decides which submissions a leader may propose.
+    """Tracks the available space for the state, and decides which submissions a leader may propose.
 
     Args:
         interval_s: The time between two measurements, apart from those after each flush.
@@ -51,17 +51,17 @@ class SpaceGuard:
         self.due_s = 0.0
         """When ``measure`` should be called next."""
         self.is_low = False
-        """Whether the room is below the reserve. It stays true until there is 1.25 times as much."""
+        """Whether the available space is below the reserve. It stays true until there is 1.25 times as much."""
         self.is_short = False
         """Whether ``submit`` must be used in place of ``Replica.submit``, even if no disk is full."""
 
     @property
     def flush_keys_max(self) -> int:
-        """The number of changed keys whose flush still fits into the room."""
+        """The number of changed keys whose flush still fits into the available space."""
         return max(_FLUSH_KEYS_MIN, self._room_bytes // _FLUSH_BYTES_PER_KEY)
 
     def measure(self, now_s: float) -> None:
-        """Read the room from the store, and forget the admitted writes that it includes."""
+        """Read the available space from the store, and forget the admitted writes that it includes."""
         room_bytes, reserve_bytes = self._room_bytes, self._reserve_bytes = (
             self._store.room_bytes,
             self._store.reserve_bytes,
@@ -76,7 +76,7 @@ class SpaceGuard:
                 self._admitted_bytes -= admitted.popleft()[1]
 
     def submit(self, encoded: bytes, submission: Submission, *, is_exhausted: bool) -> Refusal | None:
-        """Pass a client's submission to the Paxos core if there is room for it, or return why it is refused."""
+        """Pass a client's submission to the Paxos core if its writes fit, or return why it is refused."""
         replica = self._replica
         if isinstance(submission, CloseSession):
             return replica.submit(encoded, frees_room=True)

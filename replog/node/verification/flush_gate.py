@@ -2,7 +2,7 @@
 
 Only verified state may. After a restart there is one more condition. The log may hold a certificate for unverifiable
 slots (V8) that this node has not applied yet. It can overrule results of the code in force, and if every node had
-flushed those, no code could reproduce the certified state any more.
+flushed those, no code could reproduce the certified state.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class CatchUpResponder:
     def on_learn_request(self, peer: Peer, message: LearnRequest) -> None:
         """Handle a peer's request for chosen slots.
 
-        Slots in the log are scheduled for reading. If they are compacted, the peer is told so. If they are not chosen
+        Slots in the log are scheduled for reading. If they are compacted, the reply says so. If they are not chosen
         yet, the request waits until they are.
         """
         chosen_through, compacted_through = self._local_state.chosen_through, self._local_state.compacted_through

@@ -303,7 +303,7 @@ def judge(
         if count < 0
     ]
     found += [
-        Violation("strangers", f"{submission!r} was admitted from a client that may not submit it")
+        Violation("session isolation", f"{submission!r} was admitted from a client that may not submit it")
         for submission in sorted(history.forged & protocol.taken.keys())
     ]
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
@@ -360,7 +360,7 @@ def _wrong_results(
             f"{payload!r} ran; its caller was told that it definitely was not done",
         )
     for payload in sorted(history.forged & ran.keys()):
-        yield Violation("strangers", f"{payload!r} ran in another client's session")
+        yield Violation("session isolation", f"{payload!r} ran in another client's session")
     places: dict[tuple[int, int], Place] = {}
     for reported in history.acknowledged:
         is_changed = replies.get(reported.place) != _comparable(reported.reply, reported.is_failed)

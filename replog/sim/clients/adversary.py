@@ -107,7 +107,7 @@ class Adversary:
         """
         for message in messages:
             if not isinstance(message, SessionGone | SubmissionRefused | NotLeader | Pong | MembersChanged):
-                raise ViolationFound(Violation("strangers", f"an unauthorized client received {message!r}"))
+                raise ViolationFound(Violation("session isolation", f"an unauthorized client received {message!r}"))
 
     def on_closed(self) -> None:
         pass

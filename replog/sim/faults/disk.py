@@ -101,7 +101,7 @@ class DiskFaults:
         return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_full=True))
 
     def _little_room(self) -> bool:
-        """Leave one state, or all of them, so little room that the leader examines or refuses commands."""
+        """Leave one state, or all of them, so little space that the leader examines or refuses commands."""
         room_bytes = self._space_random.choice((STATE_RESERVE_BYTES // 2, STATE_RESERVE_BYTES + 64, 2**20))
         is_everywhere = self._space_random.random() < 0.3
         for host in self._hosts.values() if is_everywhere else [self._targets.some_host()]:

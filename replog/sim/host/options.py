@@ -40,7 +40,7 @@ class DiskFaultParameters:
     is_state_full: bool = False
     """The state store's disk is full and rejects all writes."""
     state_room_bytes: int = UNLIMITED_BYTES
-    """The room that the state store reports. Below ``STATE_RESERVE_BYTES``, the node counts as full."""
+    """The available space that the state store reports. Below ``STATE_RESERVE_BYTES``, the node counts as full."""
     has_long_reader: bool = False
     """Another process's reader bloats the state file, so the node compacts it."""
     is_state_hanging: bool = False

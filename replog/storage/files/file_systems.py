@@ -31,7 +31,7 @@ def is_copy_on_write(path: Path) -> bool:
 
 
 def usable_bytes(spare_bytes: int, disk_bytes: int) -> int:
-    """Return how much of a file's free pages counts as room on a copy-on-write file system with ``disk_bytes`` free.
+    """Return how much of a file's free pages is usable on a copy-on-write file system with ``disk_bytes`` free.
 
     Reusing a page takes a new block first and frees the old one later, so some free disk space is still needed.
     """

@@ -48,8 +48,8 @@ class LogLimits:
     map_step_bytes: int = attrs.field(default=64 * MIB, validator=ge(MIB))
     """The log's memory map grows by this much at a time, or by a quarter of its size if that is more."""
     reserve_bytes: int = attrs.field(default=64 * MIB, validator=ge(0))
-    """With less room than this for the log or the state, the node accepts only commands that free space, until there is
-    1.25 times as much. Free pages inside the files count as room.
+    """With less space than this for the log or state, the node accepts only commands that free space, until there is
+    1.25 times as much. Free pages inside the files count as available.
     """
     bytes_max: int | None = attrs.field(default=None, validator=optional(ge(4 * MIB)))
     """The size limit of the log file, excluding the journal. If None, only the disk limits it."""

@@ -4,7 +4,7 @@ The copy proceeds in key order, in steps between flushes. Each flush also writes
 the new file, so no flush waits and no read transaction stays open. The new file is unused until the rename, so a crash
 at any step leaves a complete state.
 
-A state that has filled its volume leaves no room for a copy. The disk blocks of its free pages are then given back to
+A state that has filled its volume leaves no space for a copy. The disk blocks of its free pages are then given back to
 the file system first (hole punching). If the compaction does not finish, they are allocated again. The directory
 ``compacting/`` exists for as long as the state file may have holes. If the free pages do not suffice either,
 ``Repacking`` first frees more of them.
@@ -62,7 +62,7 @@ class Repacking:
     """Frees pages in place, by deleting and storing again the rows of sparse leaf pages. No row changes.
 
     After scattered deletions, most leaves are a quarter full and few pages are free. Rewritten leaves are at least half
-    full, which makes room for the copy.
+    full, which frees space for the copy.
     """
 
     def __init__(self, environment: StateEnvironment) -> None:

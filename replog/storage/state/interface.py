@@ -230,7 +230,7 @@ class StateStore(Protocol):
 
     @property
     def reserve_bytes(self) -> int:
-        """The room below which the node accepts only commands that free space."""
+        """The available space below which the node accepts only commands that free space."""
 
     @property
     def long_reader(self) -> LongReader | None:

@@ -485,7 +485,7 @@ class LmdbStateStore:
 
     @property
     def reserve_bytes(self) -> int:
-        """The room below which the node accepts only commands that free space."""
+        """The available space below which the node accepts only commands that free space."""
         return self._environment.space.reserve_bytes
 
     @property

@@ -60,7 +60,7 @@ class StateSpace:
         self._is_copy_on_write = is_copy_on_write(data_path)
         self._has_holes = False
         self.reserve_bytes = reserve_bytes
-        """The emergency reserve. With less room, the node accepts only commands that free space."""
+        """The emergency reserve. With less available space, the node accepts only commands that free space."""
         self.floor_bytes = min(reserve_bytes // 4, _FLOOR_BYTES_MAX)
         """The disk space that the file leaves free, so that the log can still store the commands that delete data."""
         self.readers = ReaderWatch()
@@ -77,7 +77,7 @@ class StateSpace:
         """Read bytes from the file, bypassing LMDB. Uses the open descriptor, so it cannot run out of descriptors."""
         return os.pread(self._descriptor, length, offset)
 
-    # --- room ---
+    # --- available space ---
 
     def measure(self) -> None:
         """Update ``spare_bytes``, ``live_bytes`` and the long reader. Raises ``lmdb.Error``."""
@@ -257,7 +257,7 @@ class StateSpace:
         return missing_bytes <= spared_bytes and (self._extend(max(step, missing_bytes)) or self._extend(missing_bytes))
 
     def _extend(self, count: int) -> bool:
-        """Preallocate ``count`` bytes. They become spare first, so that no other thread sees the room dip."""
+        """Preallocate ``count`` bytes. They count as spare first, so ``room_bytes`` never drops meanwhile."""
         spare_bytes = self.spare_bytes
         self.spare_bytes += 0 if self._is_copy_on_write else count
         if not allocate_blocks(self._descriptor, self._file_bytes, count, is_written=False):

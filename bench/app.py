@@ -35,6 +35,7 @@ COMMANDS = (
     (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
     (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
     (_MICRO, "cost", "cost:cost", "Estimate the CPU cost per slot, client frame and command."),
+    (_MICRO, "calls", "calls:calls", "Count calls per slot, client frame and command."),
     (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),
     (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),

@@ -14,17 +14,17 @@ import numpy
 
 @attrs.frozen(kw_only=True)
 class Load:
-    """The measured batching and CPU cost of one workload.
+    """The measured batching and cost of one workload.
 
     Attributes:
         slots: Log slots per command. 1.0 means that there was no batching.
         frames: Client frames per command.
-        cpu_us: CPU microseconds per command, summed over all processes.
+        cost: CPU microseconds or calls per command, summed over all processes.
     """
 
     slots: float
     frames: float
-    cpu_us: float
+    cost: float
 
 
 @attrs.frozen(kw_only=True)
@@ -49,10 +49,25 @@ def fit(loads: Sequence[Load]) -> Prices:
     if len(loads) < len(attrs.fields(Prices)):
         raise ValueError(f"fitting three prices needs at least three workloads, not {len(loads)}; measure more kinds.")
     rows = numpy.array([[each.slots, each.frames, 1.0] for each in loads])
-    costs = numpy.array([each.cpu_us for each in loads])
+    costs = numpy.array([each.cost for each in loads])
     return Prices(
         **dict(zip(("slot_us", "frame_us", "command_us"), _solve_non_negative(rows / costs[:, None]), strict=True))
     )
+
+
+def shares_of(loads: Sequence[Load], parts: Sequence[Sequence[float]]) -> list[list[float]]:
+    """Fit a price per slot, frame and command to each part of a cost, such as the calls of one function.
+
+    The fit is linear, so the prices of all parts add up to those of the whole. Noise can make a price negative.
+
+    Args:
+        loads: The workloads with their whole cost, whose relative error is minimised.
+        parts: For each part, its cost per command in each workload.
+    """
+    rows = numpy.array([[each.slots, each.frames, 1.0] for each in loads])
+    costs = numpy.array([[each.cost] for each in loads])
+    prices = numpy.linalg.lstsq(rows / costs, numpy.array(parts).T / costs, rcond=None)[0]
+    return [list(map(float, part)) for part in prices.T]
 
 
 def _solve_non_negative(shares: numpy.ndarray) -> list[float]:

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from .child_process import python_command, started
+from .child_process import Child, python_command, started
 from .errors import BenchError, ChildFailed
 from .load.burst_runner import GeneratorCommand, open_slice_runner
 from .load.generator_events import During
@@ -51,7 +51,7 @@ class Checkout(System):
         return git_commit(self.root) if (self.root / ".git").exists() else "unknown"
 
     @asynccontextmanager
-    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[Cluster]:
+    async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[CheckoutCluster]:
         shutil.copytree(Path(__file__).parent / "load", folder / _PACKAGE, ignore=shutil.ignore_patterns("__pycache__"))
         # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
         environment = {"PYTHONPATH": f"{self.root}:{folder}", "PYTHONSAFEPATH": "1"}
@@ -63,17 +63,20 @@ class Checkout(System):
                     f"cannot measure the checkout {self.root}: "
                     f"its cluster imported another replog package, from {description['replog']}"
                 )
-            yield _CheckoutCluster(self.name, description, folder, environment)
+            yield CheckoutCluster(self.name, child, description, folder, environment)
 
 
-class _CheckoutCluster(Cluster):
+class CheckoutCluster(Cluster):
     """A cluster of another replog version, run by the ``cluster_host`` child process.
 
     This process never connects to the cluster, since its wire format may differ.
     """
 
-    def __init__(self, system: str, description: dict[str, Any], folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, system: str, host: Child, description: dict[str, Any], folder: Path, environment: Mapping[str, str]
+    ) -> None:
         self._system = system
+        self._host = host
         self._description = description
         self._folder = folder
         self._environment = environment
@@ -85,6 +88,11 @@ class _CheckoutCluster(Cluster):
     async def leader(self, *, without: str = "") -> str:
         """Return the leader that the cluster elected when it started."""
         return str(self._description["leader"])
+
+    async def counters(self) -> dict[str, dict[str, int]]:
+        """Return the counters of each node's status report, by node."""
+        self._host.say("counters")
+        return dict(json.loads(await self._host.read_line(_START_S_MAX)))
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         return GeneratorCommand(

@@ -93,7 +93,7 @@ def _show(prices: Prices, *, is_json: bool) -> None:
 
 
 def _load(row: dict[str, Any]) -> Load:
-    return Load(slots=1 / row["commands_a_slot"], frames=1 / row["commands_a_frame"], cpu_us=row["cpu_us"])
+    return Load(slots=1 / row["commands_a_slot"], frames=1 / row["commands_a_frame"], cost=row["cpu_us"])
 
 
 async def _measure_all(

@@ -60,6 +60,10 @@ class SliceRunner:
     _servers: Mapping[str, int]
     _is_single_threaded: bool
 
+    @property
+    def pid(self) -> int:
+        return self._child.pid
+
     async def run(self, *, ramp_s: float, seconds: float) -> Measurement:
         """Measure one short burst of load, and wait until the cluster has finished the background work that it caused.
 

@@ -2,7 +2,7 @@
 
     python -m PACKAGE.cluster_host DATA_DIR REPLICAS
 
-It prints one JSON line that describes the cluster, and then runs until it is killed.
+It prints one JSON line that describes the cluster, and then one with the nodes' counters for each line on stdin.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from pathlib import Path
 import trio
 
 import replog
+from replog.client import ask_status
 from replog.local_cluster import local_cluster
 
 
@@ -28,7 +29,9 @@ async def host(folder: Path, replicas: int) -> None:
             "pids": dict(cluster.pids),
         }
         print(json.dumps(description), flush=True)
-        await trio.sleep_forever()
+        while await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
+            counters = {name: (await ask_status(cluster.endpoint(name))).counters for name in cluster.pids}
+            print(json.dumps(counters), flush=True)
 
 
 if __name__ == "__main__":

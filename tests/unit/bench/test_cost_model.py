@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from bench.cost_model import Load, Prices, fit
+from bench.cost_model import Load, Prices, fit, shares_of
 
 KINDS = [(1.0, 1.0), (0.2, 0.5), (0.04, 0.04), (0.04, 0.3), (0.01, 0.01), (0.002, 0.004)]
 
 
 def made_of(prices: Prices, error: float = 0.0) -> list[Load]:
     """Build workloads that follow the prices, with alternating positive and negative error."""
-    loads = [Load(slots=slots, frames=frames, cpu_us=1.0) for slots, frames in KINDS]
+    loads = [Load(slots=slots, frames=frames, cost=1.0) for slots, frames in KINDS]
     return [
-        Load(slots=each.slots, frames=each.frames, cpu_us=prices.of(each) * (1 + error * (-1) ** number))
+        Load(slots=each.slots, frames=each.frames, cost=prices.of(each) * (1 + error * (-1) ** number))
         for number, each in enumerate(loads)
     ]
 
@@ -33,7 +33,7 @@ def test_a_small_load_counts_as_much_as_a_large_one() -> None:
 
 def test_no_price_is_below_zero() -> None:
     """A negative price is fixed at zero, and the other prices are refitted."""
-    loads = [Load(slots=slots, frames=frames, cpu_us=100 * slots + 5 - 4 * frames) for slots, frames in KINDS]
+    loads = [Load(slots=slots, frames=frames, cost=100 * slots + 5 - 4 * frames) for slots, frames in KINDS]
     found = fit(loads)
     assert found.frame_us == 0.0
     assert found.slot_us > 0
@@ -44,3 +44,13 @@ def test_too_few_loads_are_refused() -> None:
     """Two workloads are too few to fit three prices."""
     with pytest.raises(ValueError, match="three prices"):
         fit(made_of(Prices(slot_us=1.0, frame_us=1.0, command_us=1.0))[:2])
+
+
+def test_each_part_of_a_cost_gets_its_own_prices() -> None:
+    loads = made_of(Prices(slot_us=900.0, frame_us=48.0, command_us=13.0))
+    first = [600 * each.slots + 13 for each in loads]
+    second = [300 * each.slots + 48 * each.frames for each in loads]
+    assert shares_of(loads, [first, second]) == [
+        pytest.approx([600, 0, 13], abs=1e-6),
+        pytest.approx([300, 48, 0], abs=1e-6),
+    ]

@@ -162,6 +162,16 @@ def test_the_cost_of_a_command_is_taken_apart(tmp_path: Path) -> None:
 
 
 @whole_only
+def test_calls_are_counted_in_every_replica_and_in_the_client(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "calls", "--functions", "10000", "--seconds", "0.5")
+    assert_reproducible(result, "calls")
+    per_command = {line["function"].partition(":")[2]: line["per_command"] for line in lines if "function" in line}
+    assert per_command["PutMachine.apply"] == pytest.approx(3, abs=0.3)
+    assert per_command["Client.submit"] == pytest.approx(2, abs=0.3)  # It is called and then resumed.
+    assert {"python calls", "task steps"} <= {line.get("count") for line in lines}
+
+
+@whole_only
 @pytest.mark.parametrize("words", [[], ["--tls"]], ids=["plain", "tls"])
 def test_a_client_is_measured_beside_a_flood(words: list[str], tmp_path: Path) -> None:
     """The light client gets replies, and the flooding client produces load."""

@@ -4,6 +4,9 @@ The driver writes one frame per link in each iteration of its loop. ``write`` ne
 handing the frame to a task would cost more than the send. Data that the socket does not accept is buffered up to a
 limit, and a per-link task sends it when the socket becomes writable.
 
+There are two ways to read. ``receive`` waits in the calling task, which suits a handshake or a single request.
+``serve`` passes the frames of an established link to a callback, from the reactor and without a task switch.
+
 A link needs only socket readiness from the event loop, so it works under both trio (nodes) and asyncio (some clients).
 After ``secure``, the same link sends and receives through a ``TlsSocket``.
 """
@@ -16,6 +19,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 import anyio
+import attrs
 import sniffio
 import trio
 
@@ -28,12 +32,17 @@ from replog.wire.principal import ANONYMOUS
 from replog.wire.version_negotiation import BASE_PROFILE
 
 from .memory_budget import Budget
+from .reactor import Reactor, current_reactor
 from .tls.channel import TlsError, TlsSocket
 from .tls.credentials import Credentials
 
 RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024
 WRITE_BUFFER_BYTES_MAX = 32 * 2**20
+_CLOSED_HERE = "this end closed the link"
+
+Frames = Sequence[tuple[Kind, bytes]]
+"""The kind and the payload of each of several frames."""
 
 
 def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
@@ -70,6 +79,17 @@ class Untrusted(LinkClosed):
     """One end rejected the other's certificate, or a TLS error occurred. The message says what to check."""
 
 
+@attrs.define
+class _Serving:
+    """The state of one call of ``Link.serve``."""
+
+    on_frames: Callable[[Frames], None]
+    reactor: Reactor | None = None
+    """The reactor that polls the socket, or None if the link's own task does."""
+    ended: anyio.Event = attrs.Factory(anyio.Event)
+    error: BaseException | None = None
+
+
 class Link:
     """A non-blocking socket that carries frames. Only one task may read at a time, in the thread that created it."""
 
@@ -92,6 +112,7 @@ class Link:
         self._splitter = FrameSplitter(kinds, payload_bytes_max)
         self._received = _scratch.received
         self._wait_readable = _readable_of_this_loop()
+        self._serving: _Serving | None = None
         self._write_buffer_bytes_max = write_buffer_bytes_max
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
@@ -182,7 +203,7 @@ class Link:
             while True:
                 async with credentials.handshakes.turn(self):
                     if self.is_closed:
-                        raise LinkClosed("this end closed the link")
+                        raise LinkClosed(_CLOSED_HERE)
                     if tls.advance_handshake():
                         break
                 await self._wait_readable(self._sock)
@@ -293,7 +314,9 @@ class Link:
         """Wait until the write buffer is empty. Callers use this to apply backpressure to a slow reader."""
         await self._is_drained.wait()
 
-    async def receive(self) -> Sequence[tuple[Kind, bytes]]:
+    # --- reading ---
+
+    async def receive(self) -> Frames:
         """Wait for at least one complete frame, and return all complete frames.
 
         Raises:
@@ -301,43 +324,92 @@ class Link:
             FrameError: The received bytes are not a valid frame.
         """
         while True:
-            frames = await self.receive_some()
-            if frames:
+            await self._until_readable()
+            if frames := self._read():
                 return frames
 
-    async def receive_some(self) -> Sequence[tuple[Kind, bytes]]:
-        """Wait for data and return the frames that it completes, possibly none.
+    async def serve(self, on_frames: Callable[[Frames], None]) -> None:
+        """Call ``on_frames`` after every read with the frames that it completed, possibly none, until ``pause``.
 
-        Raise ``LinkClosed`` if the connection closed, or ``FrameError`` if the bytes are not a valid frame.
+        ``on_frames`` must not block, and usually runs outside the calling task.
+
+        Raises:
+            LinkClosed, FrameError: See ``receive``.
+            BaseException: Whatever ``on_frames`` raised.
         """
-        while True:
-            if self.is_closed:
-                raise LinkClosed("this end closed the link")
+        if self.is_closed:
+            raise LinkClosed(_CLOSED_HERE)
+        reactor = current_reactor()
+        serving = self._serving = _Serving(on_frames)
+        try:
+            if reactor.add_reader(self._sock.fileno(), self._on_readable):
+                serving.reactor = reactor
+                await serving.ended.wait()
+            while not serving.ended.is_set():
+                await self._until_readable()
+                self._on_readable()
+        finally:
+            self.pause()
+        if serving.error is not None:
+            raise serving.error
+
+    def pause(self) -> None:
+        """Stop reading, and make ``serve`` return. ``on_frames`` calls this to apply backpressure."""
+        serving, self._serving = self._serving, None
+        if serving is not None:
+            if serving.reactor is not None:
+                serving.reactor.remove_reader(self._sock.fileno())
+            serving.ended.set()
+
+    def _on_readable(self) -> None:
+        serving = self._serving
+        if serving is not None:
             try:
+                serving.on_frames(self._read())
+            except BaseException as error:
+                serving.error = error
+                self.pause()
+
+    async def _until_readable(self) -> None:
+        try:
+            if not self.is_closed:
                 await self._wait_readable(self._sock)
-                count = self._receive_into(self._received)
-            except BlockingIOError:
-                continue
-            except (anyio.ClosedResourceError, trio.ClosedResourceError) as error:
-                raise LinkClosed("this end closed the link") from error
-            except TlsError as error:
-                raise Untrusted(str(error)) from error
-            except OSError as error:
-                raise LinkClosed(f"the link failed: {error}") from error
-            if not count:
-                raise LinkClosed("the other end closed the link")
-            self._bytes_received += count
-            frames = self._splitter.feed(self._received[:count])
-            if self._partial_frame_bytes or self._splitter.is_inside_frame:
-                self._partial_frame_bytes = self._splitter.held_bytes
-                self._update_budget()
-            return frames
+        except (anyio.ClosedResourceError, trio.ClosedResourceError) as error:
+            raise LinkClosed(_CLOSED_HERE) from error
+        except OSError as error:
+            raise LinkClosed(f"the link failed: {error}") from error
+        if self.is_closed:
+            raise LinkClosed(_CLOSED_HERE)
+
+    def _read(self) -> Frames:
+        """Read from the socket once without waiting, and return the frames that are now complete."""
+        try:
+            count = self._receive_into(self._received)
+        except BlockingIOError:
+            return ()
+        except TlsError as error:
+            raise Untrusted(str(error)) from error
+        except OSError as error:
+            raise LinkClosed(f"the link failed: {error}") from error
+        if not count:
+            raise LinkClosed("the other end closed the link")
+        self._bytes_received += count
+        frames = self._splitter.feed(self._received[:count])
+        if self._partial_frame_bytes or self._splitter.is_inside_frame:
+            self._partial_frame_bytes = self._splitter.held_bytes
+            self._update_budget()
+        return frames
+
+    # --- closing ---
 
     def close(self) -> None:
         """Close the connection immediately and discard buffered data."""
         if self.is_closed:
             return
         self.is_closed = True
+        if self._serving is not None:
+            self._serving.error = LinkClosed(_CLOSED_HERE)
+            self.pause()
         self._unsent.clear()
         self._unsent_bytes = self._partial_frame_bytes = 0
         self._splitter.forget()
@@ -353,6 +425,7 @@ class Link:
     def on_forked(self) -> None:
         """Close a forked child's copy of the socket silently, so that the child does not hold the link open."""
         self.is_closed = True
+        self._serving = None
         close_descriptor(self._sock.detach())
 
 

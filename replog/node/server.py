@@ -1,8 +1,7 @@
 """``Node``: one running replica, which connects the sans-IO driver to sockets, disks, threads and the clock.
 
-The node schedules the driver's turns (event-loop iterations). A peer message or a completed disk write gets a turn
-immediately, because a commit is waiting for it. Client requests are handled from a separate task, so that all ready
-connections are batched into one turn.
+The node schedules the driver's turns (event-loop iterations). Each poll of the reactor queues the frames of all ready
+connections and ends with one turn. A completed disk write gets a turn immediately, because a commit is waiting for it.
 
 Every turn goes through ``guarded``, and any exception from one stops the node through ``fail``. The node is
 fail-stop: after a failure it sends, applies and writes nothing.
@@ -26,6 +25,7 @@ from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import leaves
 from replog.net.memory_budget import Budget
+from replog.net.reactor import trio_reactor
 from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
@@ -105,7 +105,8 @@ class Node:
         self.config = config
         self.log_store = log_store
         self.state_store = state_store
-        self._parked: trio.lowlevel.Task | None = None
+        self._reactor = trio_reactor()
+        self._is_turn_scheduled = True  # the first turn waits for ``run``
         self._alarm = Alarm(self._on_alarm)
         self._failure: BaseException | None = None
         self._is_inside = self._has_ended = False
@@ -131,7 +132,7 @@ class Node:
             state_reader=lambda: state_store.long_reader,
         )
         self.state_port = StatePort(state_store, self.put)
-        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put, self.put_and_run_turn)
+        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put)
         self._link_log = LinkLog(self.log, trio.current_time)
         self.transport = Transport(
             self.node,
@@ -235,7 +236,6 @@ class Node:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._run_task, self.transport.run, listeners, name=self.transport.run)
                 for task in (
-                    self._take_turns,
                     self._alarm.ring_forever,
                     self.link_handler.check_idle_clients_forever,
                     self.log_port.run,
@@ -246,6 +246,7 @@ class Node:
                     self.sampler.run,
                 ):
                     nursery.start_soon(self._run_task, task, name=task)
+                self._reactor.call_soon(self._take_scheduled_turn)
                 is_working.set()
                 await is_stopping.wait()
                 if self.is_forked_off:
@@ -332,7 +333,7 @@ class Node:
     def put(self, event: Event) -> None:
         """Queue an event for the driver's next iteration."""
         self._driver_input.put(event)
-        self._wake()
+        self._schedule_turn()
 
     def put_and_run_turn(self, event: Event) -> None:
         """Queue an event and run a driver iteration immediately."""
@@ -352,7 +353,7 @@ class Node:
             driver.times.on_long_turn(took_s)
             self.long_turns.on_turn(took_s, now_s, driver.applied_through)
         if driver.is_due:
-            self._wake()
+            self._schedule_turn()
         if driver.deadline_s != self._alarm.at_s:
             self._alarm.set(driver.deadline_s)
         self.link_handler.on_turn_taken()
@@ -361,29 +362,19 @@ class Node:
 
     def _on_alarm(self) -> None:
         self.driver.is_due = True
-        self._wake()
+        self._schedule_turn()
 
     @trio.lowlevel.enable_ki_protection
-    def _wake(self) -> None:
-        if self._parked is not None:
-            task, self._parked = self._parked, None
-            trio.lowlevel.reschedule(task)
+    def _schedule_turn(self) -> None:
+        """Run a turn once every ready connection, or outside a poll every ready task, has queued its events."""
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
+            self._reactor.call_after_poll(self._take_scheduled_turn)
 
-    @trio.lowlevel.enable_ki_protection
-    async def _take_turns(self) -> None:
-        """Run a driver iteration whenever one is due, yielding first so that every ready task can queue its events."""
-        while self._failure is None:
-            if self.driver.is_due:
-                await trio.lowlevel.checkpoint()
-            else:
-                self._parked = trio.lowlevel.current_task()
-                await trio.lowlevel.wait_task_rescheduled(self._unpark)
-            if self.driver.is_due:
-                self.turn()
-
-    def _unpark(self, _raise_cancel: object) -> trio.lowlevel.Abort:
-        self._parked = None
-        return trio.lowlevel.Abort.SUCCEEDED
+    def _take_scheduled_turn(self) -> None:
+        self._is_turn_scheduled = False
+        if self.driver.is_due and not self._cancel_scope.cancel_called:
+            self.guarded(self._turn)
 
     def is_full(self) -> bool:
         """Return whether the state store has run out of space."""

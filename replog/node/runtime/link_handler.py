@@ -51,22 +51,13 @@ class LinkHandler:
 
     Args:
         put: Queues an event for the driver's next iteration.
-        put_and_run_turn: Queues an event and runs a driver iteration immediately.
     """
 
-    def __init__(
-        self,
-        identity: Identity,
-        idle_timeout_s: float,
-        log: EventLog,
-        put: Callable[[Event], None],
-        put_and_run_turn: Callable[[Event], None],
-    ) -> None:
+    def __init__(self, identity: Identity, idle_timeout_s: float, log: EventLog, put: Callable[[Event], None]) -> None:
         self._identity = identity
         self._idle_timeout_s = idle_timeout_s
         self._log = log
         self._put = put
-        self._put_at_once = put_and_run_turn
         self.handshake: Handshake
         self._driver: Driver
         self._transport: Transport
@@ -117,13 +108,9 @@ class LinkHandler:
         return self.handshake.release_refusal(peer, welcome.profile) or welcome.refusal
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None:
-        """Deliver a peer's messages and run the driver immediately, because the peer is waiting for the reply.
-
-        Raises:
-            FrameError: A message is invalid. The whole frame is discarded.
-        """
+        """Deliver a peer's messages. If one is invalid, raise ``FrameError`` and discard the whole frame."""
         self._ballot_bound.check(peer, messages)
-        self._put_at_once(PeerMessages(peer, messages))
+        self._put(PeerMessages(peer, messages))
 
     def on_peer_arriving(self, peer: NodeId) -> None:
         self._put(PeerArriving(peer))
@@ -154,11 +141,7 @@ class LinkHandler:
     def on_client_messages(self, link: Link, messages: list[ClientMessage]) -> None:
         """Deliver a client's messages. If one is invalid, raise ``FrameError`` and discard the whole frame."""
         check_client_messages(messages)
-        event = ClientMessages(link.number, messages)
-        if len(self._clients) == 1:
-            self._put_at_once(event)  # there is no other client to batch with
-        else:
-            self._put(event)
+        self._put(ClientMessages(link.number, messages))
 
     def _note_genesis(self) -> None:
         """Persist the id of the log's first batch outside the state store, so that it survives deleting the state."""
@@ -198,11 +181,12 @@ class LinkHandler:
             if not dispatcher.held_up_s(client, now_s):
                 event.set()
 
+    def has_capacity(self, link: Link) -> bool:
+        return not self._driver.dispatcher.held_up_s(link.number, self._driver.now_s)
+
     async def wait_for_capacity(self, link: Link) -> None:
         """Wait until the node can accept more from a client. Send keepalives so that the node does not appear hung."""
         dispatcher = self._driver.dispatcher
-        if not dispatcher.held_up_s(link.number, self._driver.now_s):
-            return
         keepalive_s = trio.current_time() + _KEEPALIVE_INTERVAL_S
         while (wait_s := dispatcher.held_up_s(link.number, now_s := trio.current_time())) > 0:
             if now_s >= keepalive_s:

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 import trio
 
 from replog.errors import StorageError, error_text
-from replog.net.link import Link, LinkClosed, Untrusted, address_of
+from replog.net.link import Frames, Link, LinkClosed, Untrusted, address_of
 from replog.net.memory_budget import Budget
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
@@ -27,7 +27,6 @@ from replog.paxos.disk_rollback import Watermark
 from replog.paxos.messages import Message
 from replog.paxos.shared.peers import GUESTS_MAX
 from replog.process.logger import Logger
-from replog.wire.client_messages import ClientMessage
 from replog.wire.codec import (
     HELLO_BYTES_MAX,
     ONE_SHOT_CLIENT_NAME,
@@ -48,6 +47,7 @@ from .authentication import TlsPolicy
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
 from .link_log import LinkLog
+from .readers import ClientHandler, ClientReader, read_frames
 
 AT_ONCE_MAX: Final = 32
 """The maximum number of connections accepted in one event-loop iteration."""
@@ -79,33 +79,6 @@ def _socket_of(stream: trio.SocketStream) -> socket.socket:
     return plain
 
 
-_PROGRESS_INTERVAL_S = 0.05
-"""The interval between progress reports while a large frame is arriving."""
-
-
-def _ignore_progress() -> None:
-    """Ignore the progress of a client's frame. Only peers are subject to failure detection."""
-
-
-async def rest_of_frame(link: Link, patience_s: float, on_arriving: Callable[[], None]) -> Sequence[tuple[Kind, bytes]]:
-    """Receive the rest of a partly received frame. Raise ``trio.TooSlowError`` if it stalls.
-
-    Args:
-        patience_s: The longest allowed pause. The total time is unlimited, because a large frame on a slow link would
-            otherwise be resent forever. The memory budget limits its size.
-        on_arriving: Called periodically while data is arriving.
-    """
-    reported_at_s = trio.current_time()
-    while True:
-        with trio.fail_after(patience_s):
-            frames = await link.receive_some()
-        if frames:
-            return frames
-        if trio.current_time() >= reported_at_s + _PROGRESS_INTERVAL_S:
-            reported_at_s = trio.current_time()
-            on_arriving()
-
-
 log = Logger(__name__)
 
 _HELLO = frozenset({Kind.HELLO})
@@ -118,10 +91,8 @@ updated identity.
 _CLIENT = frozenset({Kind.CLIENT})
 _BUDGET_WATCH_S = 1.0
 
-Frames = Sequence[tuple[Kind, bytes]]
 
-
-class Handler(Protocol):
+class Handler(ClientHandler, Protocol):
     """The callbacks through which the transport reports to the node. Synchronous callbacks must return quickly."""
 
     def admit(self, hello: Hello) -> str:
@@ -145,12 +116,7 @@ class Handler(Protocol):
 
     def on_client_opened(self, link: Link) -> None: ...
 
-    def on_client_messages(self, link: Link, messages: list[ClientMessage]) -> None: ...
-
     def on_client_closed(self, link: Link) -> None: ...
-
-    async def wait_for_capacity(self, link: Link) -> None:
-        """Wait until the node can accept more requests from this client (backpressure)."""
 
 
 class Transport:
@@ -414,8 +380,12 @@ class Transport:
             if messages:
                 self._handler.on_peer_messages(peer, messages)
 
+        async def read() -> None:
+            take(first)
+            await read_frames(link, take, self._options.frame_timeout_s, partial(self._handler.on_peer_arriving, peer))
+
         try:
-            await self._read(link, peer, first, take, None)
+            await self._run_link(link, peer, read)
         finally:
             if self._peers.get(peer) is link:
                 del self._peers[peer]
@@ -424,42 +394,20 @@ class Transport:
 
     async def _serve_client(self, link: Link, first: Frames) -> None:
         self._handler.on_client_opened(link)
-
-        def take(frames: Frames) -> None:
-            for _, payload in frames:
-                self._handler.on_client_messages(link, decode_payload(Kind.CLIENT, payload, list))
-
         try:
-            await self._read(link, None, first, take, self._handler)
+            await self._run_link(
+                link, None, ClientReader(link, first, self._handler, self._options.frame_timeout_s).run
+            )
         finally:
             self._handler.on_client_closed(link)
 
-    async def _read(
-        self,
-        link: Link,
-        peer: NodeId | None,
-        frames: Frames,
-        take: Callable[[Frames], None],
-        slowed_by: Handler | None,
-    ) -> None:
-        """Read and deliver frames until the connection ends.
-
-        Reading from a client pauses while the node is overloaded or the client has unsent replies (backpressure).
-        """
-        other, patience_s = link.peer_address, self._options.frame_timeout_s
-        on_arriving = _ignore_progress if peer is None else partial(self._handler.on_peer_arriving, peer)
+    async def _run_link(self, link: Link, peer: NodeId | None, read: Callable[[], Awaitable[None]]) -> None:
+        """Run ``read`` and send buffered data until the connection ends. Then log the reason and close the link."""
+        other = link.peer_address
         async with trio.open_nursery() as nursery:
             nursery.start_soon(link.drain_forever)
             try:
-                while True:
-                    if frames:
-                        if slowed_by is not None:  # wait before decoding, because a decoded frame takes far more memory
-                            await slowed_by.wait_for_capacity(link)
-                        take(frames)
-                    if slowed_by is not None and link.unsent_bytes:
-                        await link.wait_drained()
-                    rest = rest_of_frame(link, patience_s, on_arriving) if link.is_inside_frame else link.receive_some()
-                    frames = await rest
+                await read()
             except (FrameError, Untrusted, trio.TooSlowError) as error:
                 reason = str(error) or "timed out in the middle of a frame"
                 self._link_log.of_end("dropped", peer, other, reason, is_warning=True)

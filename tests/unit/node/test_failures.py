@@ -31,11 +31,6 @@ def broken(*_arguments: object, **_named: object) -> NoReturn:
     raise Broken("on purpose")
 
 
-def broken_in(task: str, call: Callable[[], None]) -> Callable[[], None]:
-    """``call``, broken for the task of that name alone: in trio's own tasks an error is the end of everything."""
-    return lambda: broken() if trio.lowlevel.current_task().name.endswith(task) else call()
-
-
 def within(error: BaseException | None) -> list[BaseException]:
     """What is inside the groups that nurseries make."""
     if isinstance(error, BaseExceptionGroup):
@@ -44,8 +39,8 @@ def within(error: BaseException | None) -> list[BaseException]:
 
 
 TASKS: dict[str, Callable[[Member], Any]] = {
-    "turns": lambda member: setattr(member.node, "turn", broken),
-    "alarm": lambda member: setattr(member.node, "_wake", broken_in("ring_forever", member.node._wake)),
+    "turns": lambda member: setattr(member.node, "_turn", broken),
+    "alarm": lambda member: setattr(member.node._alarm, "_ring", broken),
     "idle clients": lambda member: setattr(member.node.driver.clients, "idle_links", broken),
     "thrift": lambda member: setattr(member.node.driver.peer_sender.thrifty, "_is_chosen", broken),
     "the log's writer": lambda member: setattr(member.log, "write", broken),

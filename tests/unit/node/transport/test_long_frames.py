@@ -8,9 +8,10 @@ import pytest
 import trio
 import trio.testing
 
-from replog.net.link import Link
-from replog.node.transport.transport import rest_of_frame
+from replog.net.link import Frames, Link
+from replog.node.transport.readers import read_frames
 from replog.wire.codec import Kind, encode_frame
+from tests.unit.net.test_reactor import link_and_socket
 from tests.unit.paxos.build import accept, ballot
 
 FRAME = encode_frame(Kind.PEER, [accept(1, ballot(1), bytes(4000))])
@@ -28,10 +29,17 @@ async def _receive(pauses_s: list[float], told: list[float]) -> int:
             await trio.sleep(pause_s)
             far.send(FRAME[number * size : (number + 1) * size])
 
+    received: list[Frames] = []
+
+    def on_frames(frames: Frames) -> None:
+        received.append(frames)
+        link.pause()
+
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(send)
-            return len(await rest_of_frame(link, PATIENCE_S, lambda: told.append(trio.current_time())))
+            await read_frames(link, on_frames, PATIENCE_S, lambda: told.append(trio.current_time()))
+        return len(received[0])
     finally:
         link.close()
         far.close()
@@ -45,7 +53,7 @@ def test_a_peers_frame_may_take_long_as_long_as_it_goes_on() -> None:
     """A megabyte over 1 Mbit/s takes longer than any silence is borne; the node hears that it is coming."""
     told: list[float] = []
     assert run([6.0] * 5, told) == 1
-    assert len(told) == 4
+    assert len(told) == 3  # every part but the first and the last
 
 
 def test_of_a_frame_that_comes_quickly_nobody_hears() -> None:
@@ -60,3 +68,18 @@ def test_a_frame_that_is_not_gone_on_with_is_given_up() -> None:
     with pytest.raises(BaseExceptionGroup) as found:
         run([1.0, 11.0], [])
     assert found.group_contains(trio.TooSlowError)
+
+
+def test_silence_between_frames_is_not_limited() -> None:
+    async def test() -> None:
+        async with link_and_socket() as (link, far), trio.open_nursery() as nursery:
+            received: list[Frames] = []
+            nursery.start_soon(read_frames, link, received.append, PATIENCE_S)
+            for part in (FRAME[:100], FRAME[100:]):
+                far.send(part)
+                await trio.sleep(1.0)
+            await trio.sleep(10 * PATIENCE_S)
+            assert len(received) == 1
+            nursery.cancel_scope.cancel()
+
+    trio.run(test, clock=trio.testing.MockClock(autojump_threshold=0.02))

@@ -1,0 +1,165 @@
+"""The reactor: one selector for all established links of an event loop, which reports readable sockets by callback.
+
+Waking a task for each readable socket costs a task switch and two system calls to register the socket again. With a
+reactor, a socket stays registered and costs one function call. The reactor also knows when a poll has ended, so the
+work for all ready sockets can be done in one batch.
+
+asyncio's event loop is a reactor already. trio has no callbacks, so ``TrioReactor`` has a selector of its own, and one
+task waits until the selector's descriptor is readable. Where neither works, as on Windows, ``add_reader`` returns False
+and the socket's owner waits in its own task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Protocol
+
+import sniffio
+import trio
+
+from replog.process.fork import own
+
+Callback = Callable[[], None]
+"""A function that the reactor calls. It must not block or raise."""
+
+
+class Reactor(Protocol):
+    """Runs callbacks on one event loop. Use it only from that loop's thread."""
+
+    def add_reader(self, descriptor: int, callback: Callback) -> bool:
+        """Call ``callback`` in every poll that finds ``descriptor`` readable. Return False if that is unsupported."""
+
+    def remove_reader(self, descriptor: int) -> None:
+        """Undo a successful ``add_reader``, before the descriptor is closed.
+
+        The current poll may still call the callback once.
+        """
+
+    def call_soon(self, callback: Callback) -> None:
+        """Call ``callback`` once, after the tasks that are ready now have run."""
+
+
+class TrioReactor:
+    """The ``Reactor`` of a trio run. Its two system tasks end with the run."""
+
+    def __init__(self) -> None:
+        self._selector: selectors.BaseSelector | None = None
+        self._after_poll: list[Callback] | None = None
+        """The callbacks for the end of the current poll, or None between polls."""
+        self._soon: list[Callback] = []
+        self._idle_caller: trio.lowlevel.Task | None = None
+        """The task that runs the callbacks of ``call_soon``, while it has none."""
+        selector = selectors.DefaultSelector()
+        if hasattr(selector, "fileno"):
+            self._selector = selector
+            trio.lowlevel.spawn_system_task(self._poll_forever, selector, selector.fileno())
+        trio.lowlevel.spawn_system_task(self._call_forever)
+        own(self)
+
+    def add_reader(self, descriptor: int, callback: Callback) -> bool:
+        if self._selector is None:
+            return False
+        self._selector.register(descriptor, selectors.EVENT_READ, callback)
+        return True
+
+    def remove_reader(self, descriptor: int) -> None:
+        if self._selector is not None:
+            self._selector.unregister(descriptor)
+
+    @trio.lowlevel.enable_ki_protection
+    def call_soon(self, callback: Callback) -> None:
+        self._soon.append(callback)
+        if self._idle_caller is not None:
+            task, self._idle_caller = self._idle_caller, None
+            trio.lowlevel.reschedule(task)
+
+    def call_after_poll(self, callback: Callback) -> None:
+        """Call ``callback`` once, when the current poll has served every ready socket.
+
+        Outside a poll, this is the same as ``call_soon``.
+        """
+        if self._after_poll is None:
+            self.call_soon(callback)
+        else:
+            self._after_poll.append(callback)
+
+    def on_forked(self) -> None:
+        """Stop using the selector in a forked child, because the parent shares it."""
+        self._selector = None
+
+    async def _poll_forever(self, selector: selectors.BaseSelector, descriptor: int) -> None:
+        try:
+            while self._selector is not None:
+                self._poll(selector)
+                await trio.lowlevel.wait_readable(descriptor)
+        finally:
+            self._selector = None
+            selector.close()
+
+    def _poll(self, selector: selectors.BaseSelector) -> None:
+        after_poll = self._after_poll = []
+        for key, _ in selector.select(0):
+            key.data()
+        self._after_poll = None
+        for callback in after_poll:
+            callback()
+
+    async def _call_forever(self) -> None:
+        task = trio.lowlevel.current_task()
+        while True:
+            callbacks, self._soon = self._soon, []
+            for callback in callbacks:
+                callback()
+            if self._soon:
+                await trio.lowlevel.checkpoint()
+            else:
+                self._idle_caller = task
+                await trio.lowlevel.wait_task_rescheduled(self._on_cancelled)
+
+    def _on_cancelled(self, _raise_cancel: object) -> trio.lowlevel.Abort:
+        self._idle_caller = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+
+class AsyncioReactor:
+    """The ``Reactor`` interface of the running asyncio loop."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        # Outside a task, sniffio and therefore anyio recognise asyncio only by this variable.
+        self._context.run(sniffio.current_async_library_cvar.set, "asyncio")
+
+    def add_reader(self, descriptor: int, callback: Callback) -> bool:
+        try:
+            self._loop.add_reader(descriptor, self._context.run, callback)
+        except NotImplementedError:
+            return False
+        return True
+
+    def remove_reader(self, descriptor: int) -> None:
+        self._loop.remove_reader(descriptor)
+
+    def call_soon(self, callback: Callback) -> None:
+        self._loop.call_soon(callback, context=self._context)
+
+
+_trio_reactor = trio.lowlevel.RunVar[TrioReactor]("replog reactor")
+
+
+def trio_reactor() -> TrioReactor:
+    """Return the reactor of the current trio run. The first call raises ``OSError`` if no descriptor is available."""
+    try:
+        return _trio_reactor.get()
+    except LookupError:
+        reactor = TrioReactor()
+        _trio_reactor.set(reactor)
+        return reactor
+
+
+def current_reactor() -> Reactor:
+    """Return the reactor of the running event loop."""
+    return trio_reactor() if sniffio.current_async_library() == "trio" else AsyncioReactor()

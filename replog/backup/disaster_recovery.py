@@ -36,6 +36,7 @@ from replog.storage.files.atomic import replaceable, write_durably
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.lmdb_store import LmdbStateStore
+from replog.text_input import read_text
 
 from .install import is_same_log
 from .restore import load_into
@@ -108,7 +109,7 @@ def write_plan(path: Path, plan: RecoveryPlan) -> None:
 def read_plan(path: Path) -> RecoveryPlan:
     """Read a plan file. Raises ``OSError``, or ``ConfigError`` if the file is not a plan."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=RecoveryPlan)
+        return msgspec.json.decode(read_text(path), type=RecoveryPlan)
     except msgspec.DecodeError as error:
         raise ConfigError(f"{path} is not a plan written by `replog recover survey`: {error}.") from None
 

@@ -3,11 +3,14 @@
 The ``replog`` and ``shop`` commands both use this package, and an application's own command can too. ``run`` converts
 exceptions to an error message and an exit code. ``Endpoints`` and ``AsJson`` declare options that behave the same in
 every command. ``print_json`` and ``print_table`` write to stdout, and ``print_note`` writes to stderr.
+``read_text`` and ``read_lines`` read the files that users write, in any common encoding.
 
 The ``replog`` command itself is in ``replog.cli``.
 """
 
 from __future__ import annotations
+
+from replog.text_input import TextError, read_lines, read_text
 
 from .completion import Shell, print_completion
 from .exit_codes import ExitCode
@@ -58,6 +61,7 @@ __all__ = [
     "LogLevelOption",
     "Seconds",
     "Shell",
+    "TextError",
     "Timeout",
     "WholeNumber",
     "add_command",
@@ -76,6 +80,8 @@ __all__ = [
     "print_note",
     "print_table",
     "print_text",
+    "read_lines",
+    "read_text",
     "reporting_result",
     "run",
     "settle_in",

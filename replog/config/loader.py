@@ -7,7 +7,6 @@ names the value's origin, its key and a fix.
 
 from __future__ import annotations
 
-import codecs
 import os
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -21,6 +20,7 @@ from replog.net.tls.credentials import FOLDER_FILES
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.create import path_of
+from replog.text_input import read_text
 
 from .keys import TABLES, environment_variables, settings
 from .validation import converter, problems
@@ -99,15 +99,13 @@ def _origins_in(file: Mapping[str, Any], path: str) -> dict[str, str]:
 
 def _read_file(path: Path) -> dict[str, Any]:
     try:
-        values = tomllib.loads(_text(path))
+        values = tomllib.loads(read_text(path))
     except FileNotFoundError:
         raise ConfigError(f"{path} does not exist; name the configuration file, like --config replica.toml.") from None
     except OSError as error:
         is_directory = isinstance(error, IsADirectoryError)
         step = "name the file in it" if is_directory else "check its owner and its permissions"
         raise ConfigError(f"{path} can't be read: {error.strerror}; {step}.") from error
-    except UnicodeDecodeError:
-        raise ConfigError(f"{path} is not UTF-8 text; a configuration file is TOML.") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
     _resolve_paths(values, ("data_dir",), path.parent)
@@ -121,13 +119,6 @@ def _resolve_paths(values: dict[str, Any], names: Iterable[str], directory: Path
     for name in names:
         if isinstance(values.get(name), str) and values[name]:
             values[name] = str(directory / values[name])
-
-
-def _text(path: Path) -> str:
-    data = path.read_bytes()
-    if data.startswith(codecs.BOM_UTF8):
-        raise ConfigError(f"{path} begins with a byte order mark; save it as UTF-8 without one.")
-    return data.decode()
 
 
 def _from_environment(environment: Mapping[str, str], origins: dict[str, str]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.ports import free_ports, held, is_free
 from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
+from replog.text_input import TextError, read_text
 from replog.wire.addresses import split_address
 
 CLUSTER_ID_FILE = "cluster-id"
@@ -109,8 +110,8 @@ def check_machine(folder: Path, name: str) -> None:
 def _settings_before(folder: Path, node: NodeId) -> dict[str, Any]:
     """Return the settings that a node last ran with, or {} if it never ran."""
     try:
-        return tomllib.loads((folder / f"{node_name(node)}.toml").read_text("utf-8"))
-    except (OSError, ValueError):
+        return tomllib.loads(read_text(folder / f"{node_name(node)}.toml"))
+    except (OSError, ValueError, TextError):
         return {}
 
 

@@ -29,6 +29,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from replog.errors import ConfigError, Refused
 from replog.net.tls.certificate import identity_uri
 from replog.net.tls.credentials import FOLDER_FILES, certificate_in, check_key
+from replog.net.tls.pem_files import pem_in
 from replog.paxos.ballot import NODE_MAX
 from replog.paxos.member_labels import is_label
 from replog.storage.files.atomic import write_durably
@@ -60,8 +61,8 @@ class Authority:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         try:
-            self._trusted = x509.load_pem_x509_certificates((folder / AUTHORITIES_FILE).read_bytes())
-            key = load_pem_private_key((folder / KEY_FILE).read_bytes(), None)
+            self._trusted = x509.load_pem_x509_certificates(pem_in(folder / AUTHORITIES_FILE))
+            key = load_pem_private_key(pem_in(folder / KEY_FILE), None)
         except (OSError, ValueError, TypeError) as error:
             reason = error.strerror if isinstance(error, OSError) else "one of its files is malformed"
             step = f"`{_command('ca', folder)} --cluster NAME` creates one"
@@ -192,7 +193,7 @@ class Authority:
         self._trust([self._own])
 
     def _has_signed(self, folder: Path) -> bool:
-        certificate = x509.load_pem_x509_certificate((folder / FOLDER_FILES["certificate"]).read_bytes())
+        certificate = x509.load_pem_x509_certificate(pem_in(folder / FOLDER_FILES["certificate"]))
         try:
             certificate.verify_directly_issued_by(self._own)
         except (InvalidSignature, ValueError):

@@ -13,7 +13,7 @@ from .imports import ROOT, files, imported_modules, module_of
 
 LAYERS = (
     ("errors", "paxos", "admin_http", "histogram", "command_start"),
-    ("process", "state_machine"),
+    ("process", "state_machine", "text_input"),
     ("storage", "ports"),
     ("apply",),
     ("wire",),

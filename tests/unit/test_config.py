@@ -283,17 +283,22 @@ def test_what_is_no_path_or_no_mapping_is_named(arguments: tuple[Any, ...], name
         load_config(*arguments)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+def test_a_file_saved_on_windows_gives_the_same_settings(file: Path, encoding: str) -> None:
+    file.write_text(TOP + MEMBERS)
+    expected = load_config(file)
+    file.write_text(TOP + MEMBERS, encoding, newline="\r\n")
+    assert load_config(file) == expected
+
+
 def test_a_file_that_is_none_is_named(file: Path) -> None:
     """Absent, no TOML, no text, a folder: the file and the reason."""
     with pytest.raises(ConfigError, match=r"replica\.toml does not exist; name the configuration file"):
         load_config(file)
     assert problems(file, "data_dir = \n")[0].startswith("replica.toml is not TOML: Invalid value (at line 1")
     assert problems(file, "a = " + "[" * 10_000)[0].startswith("replica.toml is not TOML: maximum recursion depth")
-    file.write_bytes(b"\xff\xfe")
+    file.write_bytes(b"# caf\xe9")
     with pytest.raises(ConfigError, match="is not UTF-8 text"):
-        load_config(file)
-    file.write_bytes(b"\xef\xbb\xbf" + (TOP + MEMBERS).encode())
-    with pytest.raises(ConfigError, match="begins with a byte order mark; save it as UTF-8 without one"):
         load_config(file)
     with pytest.raises(ConfigError, match="can't be read: Is a directory; name the file in it"):
         load_config(file.parent)

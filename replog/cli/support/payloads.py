@@ -1,11 +1,14 @@
 """Read command and query payloads from arguments or standard input, and format the replies.
 
 Payloads are arbitrary bytes. They are read and shown as UTF-8 by default. With ``--hex``, input and output are
-hexadecimal, which represents any bytes exactly.
+hexadecimal, which represents any bytes exactly. Input that is clearly text loses its byte order mark and is converted
+to UTF-8. Any other input is sent unchanged.
 """
 
 from __future__ import annotations
 
+import codecs
+import io
 import os
 import select
 import sys
@@ -16,8 +19,12 @@ from cyclopts import Parameter
 
 from replog.cli_kit.printing import note
 from replog.errors import ConfigError
+from replog.text_input import CHUNK_BYTES, LineSplitter, read_text, without_mark
 
-READ_BYTES = 65_536
+PAYLOAD_BYTES_MAX = 64 * 2**20
+"""The size of the largest frame. The client enforces the cluster's own, lower limit."""
+
+_NAME = "standard input"
 
 Hex = Annotated[bool, Parameter(name="--hex", negative=(), show_default=False)]
 Lines = Annotated[bool, Parameter(name="--lines", negative=(), show_default=False)]
@@ -30,12 +37,23 @@ def single(word: str | None, *, is_hex: bool) -> bytes:
         ConfigError: Standard input is empty, or ``is_hex`` is set and the payload is not hexadecimal.
     """
     if word is None:
-        stdin = _stdin()
-        data = b"".join(iter(lambda: _read_available(stdin), b""))
-        if not data:
-            raise ConfigError('standard input is empty, or closed; give the payload as an argument, or "" for none.')
-        return _decoded(data, is_hex=is_hex, where="standard input")
+        return _all_input(is_hex=is_hex)
     return _decoded(os.fsencode(word), is_hex=is_hex, where=repr(word))
+
+
+def _all_input(*, is_hex: bool) -> bytes:
+    stdin, data = _stdin(), bytearray()
+    while chunk := _read_available(stdin):
+        data += chunk
+        if len(data) > PAYLOAD_BYTES_MAX * (3 if is_hex else 1):
+            raise ConfigError(f"{_NAME} is larger than any payload can be; use --lines to send each line separately.")
+    if not data:
+        raise ConfigError(f'{_NAME} is empty, or closed; give the payload as an argument, or "" for none.')
+    if is_hex:
+        return _decoded(read_text(io.BytesIO(data), name=_NAME, bytes_max=len(data)).encode(), is_hex=True, where=_NAME)
+    payload, encoding = without_mark(bytes(data))
+    _note_encoding(encoding, payload)
+    return payload
 
 
 def check_no_word(word: str | None) -> None:
@@ -47,21 +65,28 @@ def check_no_word(word: str | None) -> None:
 
 
 async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
-    """Yield the lines of standard input in batches as they arrive, without line endings. Empty lines are kept.
+    """Yield the lines of standard input in batches as they arrive, without line endings or empty lines at the end.
 
     Raises:
-        ConfigError: ``is_hex`` is set and a line is not hexadecimal. The lines before it are yielded first.
+        ConfigError: A line is too long or malformed. The lines before it are yielded first.
     """
     import trio
 
-    stdin, count, rest = _stdin(), 0, b""
-    while chunk := await trio.to_thread.run_sync(_read_available, stdin, abandon_on_cancel=True):
-        *whole, rest = (rest + chunk).split(b"\n")
-        for group in _groups(whole, count, is_hex=is_hex):
-            yield group
-        count += len(whole)
-    for group in _groups([rest] if rest else [], count, is_hex=is_hex):
-        yield group
+    splitter = LineSplitter(_NAME, line_bytes_max=PAYLOAD_BYTES_MAX * (3 if is_hex else 1), may_be_binary=not is_hex)
+    stdin, count, chunk = _stdin(), 0, None
+    try:
+        while chunk != b"":
+            chunk = await trio.to_thread.run_sync(_read_available, stdin, abandon_on_cancel=True)
+            for batch in splitter.feed(chunk):
+                if not count and not is_hex:
+                    _note_encoding(splitter.encoding, batch[0])
+                for group in _groups(batch, count, is_hex=is_hex):
+                    count += len(group)
+                    yield group
+    except ConfigError as error:
+        if count:
+            error.add_note(f"the lines up to line {count:,} were sent; later ones were not.")
+        raise
 
 
 def _groups(lines: list[bytes], before: int, *, is_hex: bool) -> Iterator[list[bytes]]:
@@ -73,15 +98,20 @@ def _groups(lines: list[bytes], before: int, *, is_hex: bool) -> Iterator[list[b
     group: list[bytes] = []
     try:
         for number, line in enumerate(lines, before + 1):
-            group.append(_decoded(line.removesuffix(b"\r"), is_hex=is_hex, where=f"line {number}"))
-    except ConfigError as error:
+            group.append(_decoded(line, is_hex=is_hex, where=f"line {number}"))
+    except ConfigError:
         if group:
             yield group
-        if before or group:
-            error.add_note("the lines before it were sent; this line and later ones were not.")
         raise
-    if group:
-        yield group
+    yield group
+
+
+def _note_encoding(encoding: str | None, first_payload: bytes) -> None:
+    """Report how input is sent if it could be either binary or text in a wide encoding."""
+    if encoding and encoding != "utf-8":
+        note(f"{_NAME} is {encoding.upper()} text, and is sent as UTF-8; use --hex to send exact bytes")
+    elif first_payload.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        note(f"{_NAME} starts like UTF-16, but is sent unchanged as binary; if it is text, save it as UTF-8")
 
 
 def _stdin() -> int:
@@ -94,7 +124,7 @@ def _read_available(stdin: int) -> bytes:
     """Read the next available bytes from ``stdin``, or b"" at EOF. Wait even if the descriptor is non-blocking."""
     while True:
         try:
-            return os.read(stdin, READ_BYTES)
+            return os.read(stdin, CHUNK_BYTES)
         except BlockingIOError:
             select.select([stdin], [], [])
 

@@ -27,6 +27,7 @@ from .certificate import Certificate, ChainLink, certificates_of, read_certifica
 from .chain import Chain, chain_of, lacks_a_root
 from .channel import TlsError
 from .handshake_scheduler import HandshakeScheduler
+from .pem_files import for_openssl, pem_in
 from .self_test import rejection
 
 MODES: Final = ("off", "accept-both", "required")
@@ -336,7 +337,7 @@ def links_in(path: str) -> list[ChainLink]:
 
 def _bytes_of(path: str) -> bytes:
     try:
-        return Path(path).read_bytes()
+        return pem_in(path)
     except OSError as error:
         raise ConfigError(f"[tls] {path} can't be read: {error.strerror}.") from error
 
@@ -379,11 +380,13 @@ def _context(options: TlsOptions, *, is_server: bool, is_partial: bool) -> ssl.S
     if is_server:
         context.num_tickets = 0  # no resumption: verify each connection against the current CAs
     try:
-        context.load_verify_locations(cafile=options.ca)
+        with for_openssl(options.ca) as ca:
+            context.load_verify_locations(cafile=ca)
     except (OSError, ValueError) as error:
         raise ConfigError(f"[tls] OpenSSL cannot load the CA certificates in {options.ca}: {error}") from error
     try:
-        context.load_cert_chain(options.certificate, options.key, password=_no_password)
+        with for_openssl(options.certificate) as certificate, for_openssl(options.key) as key:
+            context.load_cert_chain(certificate, key, password=_no_password)
     except (OSError, ValueError) as error:
         if not isinstance(error, ssl.SSLError | ValueError):
             raise ConfigError(

@@ -121,6 +121,33 @@ def test_each_line_is_a_command(replog: Replog, stdin: Say) -> None:
     assert replog("query", "--lines").out == "1\n0\n"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
+def test_text_is_sent_as_utf8_however_it_was_saved(replog: Replog, stdin: Say, encoding: str) -> None:
+    stdin("5\r\nzwölf\r\n\r\n".encode(encoding))
+    assert replog("submit", "--lines").out == ":5\n:zwölf\n"
+    stdin("00\r\nff\r\n\r\n".encode(encoding))
+    assert replog("submit", "--lines", "--hex").out == "3a00\n3aff\n"
+    stdin("00ff\r\n".encode(encoding))
+    assert replog("submit", "--hex").out == "3a00ff\n"
+
+
+@pytest.mark.parametrize(
+    ("given", "sent"),
+    [
+        (b"\xef\xbb\xbfone\r\n", b"one\r\n"),
+        ("one".encode("utf-16"), b"one"),
+        (b"a\0b\0", b"a\0b\0"),
+        (b"\xff\xfe\0\1", b"\xff\xfe\0\1"),
+        (b"\xef\xbb\xbf\0\xff", b"\xef\xbb\xbf\0\xff"),
+    ],
+)
+def test_a_whole_input_is_converted_only_if_it_is_marked_text(
+    replog: Replog, stdin: Say, given: bytes, sent: bytes
+) -> None:
+    stdin(given)
+    assert replog("submit", "--json").fields["reply"] == (b":" + sent).hex()
+
+
 def test_many_lines_are_as_good_as_few(replog: Replog, stdin: Say) -> None:
     """More than one reading and more than one frame, each line once."""
     count = 20_000
@@ -162,11 +189,11 @@ def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
     done = replog("submit", "--lines", "--hex")
     assert (done.code, done.out) == (2, "3a00\n")
     assert "line 2 is not hexadecimal" in done.err
-    assert "the lines before it were sent; this line and later ones were not" in done.err
+    assert "the lines up to line 1 were sent; later ones were not" in done.err
     stdin(b"foo\n01\n")
     done = replog("submit", "--lines", "--hex")
     assert (done.code, done.out) == (2, "")
-    assert "lines before it" not in done.err
+    assert "were sent" not in done.err
 
 
 def test_requests_that_fail_are_named_and_the_others_asked(replog: Replog, stdin: Say) -> None:

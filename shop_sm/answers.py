@@ -88,6 +88,11 @@ class CancellationAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False)
     is_owed: bool
     refunded_ms: int
 
+    @property
+    def is_shipping(self) -> bool:
+        """Whether this is a refund of the shipping charge, which removes no units."""
+        return not any(self.units)
+
 
 class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
     """The current state of an order. Timestamps are log time in milliseconds, or 0 if the step has not happened.
@@ -100,6 +105,11 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
         payment: The reference of the payment.
         tax_minor: The sum of the tax on each line and on shipping.
         tried: Payment references under which a card may have been authorised.
+        is_imported: Whether the order came from a file. Its ``customer`` is empty for a guest, its SKUs need not be in
+            the catalogue, and its quantities and total are negative for a credit note.
+        discount_minor, refunded_before_minor: An imported order's discount and earlier partial refunds. Both are
+            already subtracted from ``total_minor``.
+        utc_offset_min, imported_status: The time zone and the status that ``ImportOrder`` gave, if it made the order.
     """
 
     order: str
@@ -124,6 +134,12 @@ class OrderAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7)
     cancellations: list[CancellationAnswer] = []
     ship_to: str = ""
     tried: list[str] = []
+    is_imported: bool = False
+    discount_minor: int = 0
+    refunded_before_minor: int = 0
+    utc_offset_min: int = 0
+    imported_status: Status | None = None
+    customer_name: str = ""
 
     @property
     def lines_left(self) -> list[tuple[LineAnswer, int]]:

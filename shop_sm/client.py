@@ -24,6 +24,7 @@ from .model.refunds_due import find_debts
 from .order_status import Status
 from .queries import Query
 from .results import (
+    AddressSet,
     BatchDone,
     CartChanged,
     CustomerRegistered,
@@ -39,6 +40,7 @@ from .results import (
     StockAdjusted,
     TermsSet,
     decode_result,
+    explained,
 )
 
 Consistency = Literal["linearizable", "stale"]
@@ -221,6 +223,14 @@ class ShopClient:
         """Record that the partial cancellation or return ``reference`` was refunded."""
         return expect(await self.run(commands.RefundLines(order, reference)), LinesRefunded)
 
+    async def set_address(self, order: str, ship_to: str) -> AddressSet | Refusal:
+        """Set or correct the shipping address of an order that has not been shipped. Needs version 2."""
+        return expect(await self.run(commands.SetAddress(order, ship_to)), AddressSet)
+
+    async def refund_shipping(self, order: str, reference: str) -> LinesCancelled | Refusal:
+        """Waive a paid order's shipping charge, which is then owed under ``reference``. Needs version 2."""
+        return expect(await self.run(commands.RefundShipping(order, reference)), LinesCancelled)
+
     async def expire_orders(self, orders_max: int = 100) -> OrdersExpired | Refusal:
         return expect(await self.run(commands.ExpireOrders(orders_max)), OrdersExpired)
 
@@ -291,6 +301,19 @@ class ShopClient:
             if not cursor:
                 return
 
+    async def orders(
+        self, search: str = "", status: Status | None = None, *, page_size: int = 100
+    ) -> AsyncGenerator[answers.OrderAnswer, None]:
+        """Yield the orders that match, newest first. See ``queries.OrdersQuery``."""
+        cursor = b""
+        while True:
+            one = page(await self.ask(queries.OrdersQuery(status, search, cursor, page_size)), answers.OrdersPage)
+            for order in one.orders:
+                yield order
+            cursor = one.next_cursor
+            if not cursor:
+                return
+
     def debts(self) -> AsyncGenerator[answers.OrderAnswer, None]:
         """Yield the orders with an outstanding refund (``owed_minor``), oldest first."""
         return find_debts(self.ask)
@@ -311,7 +334,7 @@ class ShopClient:
     async def run(self, command: commands.SingleCommand) -> SingleResult:
         """Submit any single command and return its decoded result."""
         receipt = await self._log.submit(commands.encode_command(command), timeout=self._timeout_s)
-        result = decoded(decode_result, receipt.reply)
+        result = explained(command, decoded(decode_result, receipt.reply))
         if isinstance(result, BatchDone):
             raise UnexpectedAnswer(f"expected a single result for {type(command).__name__}, but got a batch result")
         return result
@@ -321,8 +344,9 @@ class ShopClient:
 
         If the batch is empty or too large, the list contains a single refusal.
         """
-        receipt = await self._log.submit(commands.encode_command(commands.Batch(list(batch))), timeout=self._timeout_s)
-        result = decoded(decode_result, receipt.reply)
+        command = commands.Batch(list(batch))
+        receipt = await self._log.submit(commands.encode_command(command), timeout=self._timeout_s)
+        result = explained(command, decoded(decode_result, receipt.reply))
         return result.results if isinstance(result, BatchDone) else [result]
 
     async def ask(self, query: Query) -> Answer:

@@ -9,11 +9,12 @@ from __future__ import annotations
 import msgspec
 
 from .limits import PAY_WITHIN_MS_DEFAULT
+from .order_status import Status
 
 COMMANDS_VERSION = 2
-"""The version of the command set. Increment it for every new command or field.
+"""The revision of the commands of state machine version 1, which ``shop_sm.replicas`` checks on each replica.
 
-``shop_sm.replicas`` checks it on each replica, so that clients do not send commands that some replicas cannot apply.
+It no longer changes. Later commands belong to a state machine version, which ``replog upgrade activate`` puts in force.
 """
 
 
@@ -58,10 +59,7 @@ class AdjustStock(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 
 
 class RegisterCustomer(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=4):
-    """Register a customer. ``name`` must be unique in the shop and is compared byte for byte.
-
-    Names are not case-folded: that depends on each replica's Unicode tables, so replicas could diverge.
-    """
+    """Register a customer. ``name`` must be unique in the shop and is compared byte for byte."""
 
     customer: str
     name: str
@@ -133,14 +131,18 @@ class RefundOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
 class ExpireOrders(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=11):
     """Cancel up to ``orders_max`` unpaid orders whose payment deadline has passed, marking them as expired.
 
-    Every other command also expires a few orders, so only an idle shop needs to be sent this one periodically.
+    From version 2 on, a timer sends this command. In version 1 every other command expires a few orders, and an idle
+    shop must be sent this one periodically.
     """
 
     orders_max: int = 100
 
 
 class SignUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=13):
-    """Register a customer with a login. The client computes ``password_hash``, so no replica sees the password."""
+    """Register a customer with a login. The client computes ``password_hash``, so no replica sees the password.
+
+    From version 2 on, ``name`` is taken if another login has the same name in a different letter case.
+    """
 
     customer: str
     name: str
@@ -300,6 +302,89 @@ class FillCart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, froz
     revision: int = -1
 
 
+class SetAddress(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=27):
+    """Set or correct the shipping address of an order that is placed or paid. Needs version 2."""
+
+    order: str
+    ship_to: str
+
+
+class RefundShipping(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=28):
+    """Waive the shipping charge of a paid order, at most once per ``reference``. Needs version 2.
+
+    The charge and its tax are then owed like a partial cancellation without units, until ``RefundLines``.
+    """
+
+    order: str
+    reference: str
+
+
+class ImportProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=29):
+    """Create or update a product from another shop's catalogue, whose SKU may be any text. Needs version 2.
+
+    Attributes:
+        product: The product. ``keeps_withdrawn`` is ignored.
+        stock: The units on hand, or None to leave the stock alone. The figure of the previous import also leaves it
+            alone, so a repeat does not undo the sales since then.
+        revision: As in ``ChangeProduct``.
+    """
+
+    product: PutProduct
+    is_withdrawn: bool = False
+    stock: int | None = None
+    revision: int = 0
+
+
+class ImportedLine(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
+    """A line of an imported order. ``sku`` need not be in the catalogue. A negative ``quantity`` is a credit."""
+
+    sku: str
+    quantity: int
+    price_minor: int
+    name: str = ""
+
+
+class ImportOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=30):
+    """Record an order from another shop with its own prices, date and status. Needs version 2.
+
+    The order counts in the totals, but moves no stock and writes no event. A repeat changes nothing, and the same ID
+    with different content is refused.
+
+    Attributes:
+        customer: The customer's ID, which is registered if it is new. Empty for a guest.
+        placed_ms: When the order was placed, in milliseconds since the Unix epoch.
+        utc_offset_min: The order's time zone, which decides its accounting day.
+        status: The order's status. A credit note, whose total is negative, must be ``DELIVERED``.
+        refunded_minor: Partial refunds that were made before the import.
+    """
+
+    order: str
+    customer: str
+    lines: list[ImportedLine]
+    currency: str
+    placed_ms: int
+    utc_offset_min: int = 0
+    status: Status = Status.DELIVERED
+    shipping_minor: int = 0
+    tax_minor: int = 0
+    discount_minor: int = 0
+    refunded_minor: int = 0
+    ship_to: str = ""
+
+    @property
+    def total_minor(self) -> int:
+        """The amount that the order counts as revenue."""
+        goods_minor = sum(line.quantity * line.price_minor for line in self.lines)
+        return goods_minor + self.shipping_minor + self.tax_minor - self.discount_minor - self.refunded_minor
+
+    @property
+    def booked_day(self) -> int:
+        """The order's date in its own time zone, in days since 1970-01-01."""
+        return (self.placed_ms + self.utc_offset_min * 60_000) // 86_400_000
+
+
+Version2Command = SetAddress | RefundShipping | ImportProduct | ImportOrder
+
 SingleCommand = (
     PutProduct
     | WithdrawProduct
@@ -325,6 +410,7 @@ SingleCommand = (
     | ReturnLines
     | TryPayment
     | FillCart
+    | Version2Command
 )
 
 
@@ -353,6 +439,13 @@ Command = SingleCommand | Batch | Once
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
+
+
+def version_needed(command: Command) -> int:
+    """Return the oldest state machine version that has this command and every command inside it."""
+    if isinstance(command, Batch):
+        return max(map(version_needed, command.commands), default=1)
+    return 2 if isinstance(command.command if isinstance(command, Once) else command, Version2Command) else 1
 
 
 def encode_command(command: Command) -> bytes:

@@ -19,6 +19,10 @@ LINES_MAX = 100
 
 QUANTITY_MAX = 10_000
 
+IMPORTED_LINES_MAX = 5_000
+IMPORTED_UNITS_MAX = 10**9
+"""Maximum lines and units of an imported order. It touches no products, so it may be a large wholesale invoice."""
+
 PRICE_MINOR_MAX = 10**9
 """Ten million dollars. The largest order then costs 10**15 minor units, below 2**53 and so exact in JSON."""
 
@@ -41,12 +45,16 @@ PAY_WITHIN_MS_DEFAULT = 30 * 60_000
 
 BATCH_COMMANDS_MAX = 256
 EXPIRED_PER_COMMAND_MAX = 4
-"""Maximum overdue orders expired before each command, so that a backlog does not make one command slow."""
+"""Maximum overdue orders that version 1 expires before each command, so that a backlog does not make one slow."""
+EXPIRED_PER_TIMER_MAX = 100
+MIGRATED_PER_STEP_MAX = 500
 
 SWEEP_MAX = 1_000
 PAGE_MAX = 1_000
 SCANNED_PER_QUERY_MAX = 10_000
 """Maximum records that a query scans before it returns a cursor: about 10 ms of work for a replica."""
+SEARCHED_PER_QUERY_MAX = 2_000
+"""Maximum orders that a search reads before it returns a cursor."""
 
 TAX_PPM_MAX = 10**6
 """The maximum tax rate, 100%, in parts per million."""

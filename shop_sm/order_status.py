@@ -42,6 +42,8 @@ class Action(enum.StrEnum):
     REFUND = "refund"
     EXPIRE = "expire"
     TAKE_BACK = "take back"
+    SET_ADDRESS = "change of address"
+    REFUND_SHIPPING = "refund of shipping"
 
 
 TRANSITIONS: dict[tuple[Status, Action], Status] = {

@@ -34,7 +34,10 @@ class LowStockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class CustomerQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """Get a customer by ID or, if the ID is empty, by exact name."""
+    """Get a customer by ID or, if the ID is empty, by name.
+
+    An exact match wins. From version 2 on, a customer with a login is also found in any other letter case.
+    """
 
     customer: str = ""
     name: str = ""
@@ -85,7 +88,7 @@ class StockQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=11)
 
 
 class LoginQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=12):
-    """Get a customer's credentials by ID or, if the ID is empty, by exact name."""
+    """Get a customer's credentials by ID or, if the ID is empty, by name; see ``CustomerQuery``."""
 
     customer: str = ""
     name: str = ""
@@ -127,6 +130,27 @@ class CommandsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     """Get the version of the command set that a replica supports. Releases older than this query fail on it."""
 
 
+class OrdersQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18):
+    """List orders, newest first. A search may return few or no orders even though more pages follow.
+
+    Attributes:
+        status: List only the orders with this status.
+        search: List only the orders that contain this text, in any letter case, in their ID, their customer's ID or
+            name, their address, or a line's SKU or name.
+    """
+
+    status: Status | None = None
+    search: str = ""
+    cursor: bytes = b""
+    limit: int = 100
+
+
+class OrdersByIdQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):
+    """Get those of up to ``PAGE_MAX`` orders that exist, as one ``OrdersPage``."""
+
+    orders: list[str]
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -145,6 +169,8 @@ Query = (
     | AdjustmentsQuery
     | TermsQuery
     | CommandsQuery
+    | OrdersQuery
+    | OrdersByIdQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

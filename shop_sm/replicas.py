@@ -56,6 +56,12 @@ class Survey:
         return f"an older shop_sm:Shop, or none, runs on {where}; upgrade all replicas first, then the clients"
 
 
+async def active_version(log: Client, timeout_s: float = 10.0) -> int:
+    """Return the shop's state machine version in force. Raises ``Unavailable`` if no leader answers in time."""
+    await log.query(encode_query(CommandsQuery()), timeout=timeout_s)  # a new cluster has no version before its leader
+    return (await log.status(timeout=timeout_s)).versions.machine_version
+
+
 async def survey_replicas(log: Client, timeout_s: float) -> Survey:
     """Query every replica's shop version. Raises ``Unavailable`` if the membership cannot be read in time.
 

@@ -5,8 +5,11 @@ A rejected command changes nothing and returns a subclass of ``Refusal``, whose 
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 import msgspec
 
+from .commands import Command, version_needed
 from .order_status import Status
 
 
@@ -114,6 +117,14 @@ class PaymentTried(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1
     reference: str
 
 
+class AddressSet(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=16):
+    order: str
+
+
+class OrderImported(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=17):
+    order: str
+
+
 class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Base class of the results that reject a command."""
 
@@ -126,6 +137,18 @@ class Malformed(Refusal, frozen=True, tag=20):
 
     def __str__(self) -> str:
         return "the bytes are not a command of this shop; is the client newer than the replicas?"
+
+
+class NeedsUpgrade(Refusal, frozen=True, tag=47):
+    """The command needs a state machine version that is not in force. Clients derive this with ``explained``."""
+
+    version: int
+
+    def __str__(self) -> str:
+        return (
+            f"this needs version {self.version} of the shop; start every replica with this release, then run "
+            f"`replog upgrade finalize` and `replog upgrade activate {self.version}`"
+        )
 
 
 class InvalidField(Refusal, frozen=True, tag=21):
@@ -389,7 +412,10 @@ SingleResult = (
     | FeedOpened
     | ReadMarked
     | PaymentTried
+    | AddressSet
+    | OrderImported
     | Malformed
+    | NeedsUpgrade
     | InvalidField
     | UnknownSku
     | ProductWithdrawn
@@ -429,6 +455,19 @@ Result = SingleResult | BatchDone
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
+
+
+Outcome = TypeVar("Outcome", bound=Result)
+
+
+def explained(command: Command, result: Outcome) -> Outcome | NeedsUpgrade:
+    """Return ``result``, or ``NeedsUpgrade`` if the shop did not know ``command`` because it is at an older version.
+
+    Version 1 must reply ``Malformed`` to a newer command, because that is what replicas of the older release reply.
+    """
+    if isinstance(result, Malformed) and (version := version_needed(command)) > 1:
+        return NeedsUpgrade(version)
+    return result
 
 
 def encode_result(result: Result) -> bytes:

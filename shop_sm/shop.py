@@ -1,4 +1,7 @@
-"""The shop's state machine: decode a command, expire overdue orders, run the command and encode its result.
+"""The shop's state machine: decode a command, run it and encode its result.
+
+Version 2 adds imports, address changes, refunds of shipping, case-insensitive logins and the expiry timer. Until
+``replog upgrade activate 2``, every command gives the same reply and the same writes as in release 0.1.0.
 
 All data lives in the replicated state; ``model.keys`` describes the layout. Any payload gets a result, and no command
 raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set order or ``hash()``.
@@ -8,12 +11,12 @@ raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set or
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import assert_never
+from typing import assert_never, cast
 
 import msgspec
 
 from replog.state_machine import Command as LogCommand
-from replog.state_machine import State, StateMachine, StateView
+from replog.state_machine import Migration, State, StateMachine, StateView, TimerState
 
 from .answers import encode_answer
 from .commands import (
@@ -28,6 +31,8 @@ from .commands import (
     DeliverOrder,
     ExpireOrders,
     FillCart,
+    ImportOrder,
+    ImportProduct,
     MarkRead,
     Once,
     OpenFeed,
@@ -36,8 +41,10 @@ from .commands import (
     PutProduct,
     RefundLines,
     RefundOrder,
+    RefundShipping,
     RegisterCustomer,
     ReturnLines,
+    SetAddress,
     SetCart,
     SetTerms,
     ShipOrder,
@@ -46,9 +53,10 @@ from .commands import (
     TryPayment,
     WithdrawProduct,
     decode_command,
+    version_needed,
 )
-from .handlers import accounts, cancellations, catalogue, checkout, orders
-from .handlers.expiry import expire_orders
+from .handlers import accounts, cancellations, catalogue, checkout, imports, orders
+from .handlers.expiry import expire_orders, set_timer
 from .handlers.first_release import apply_old_command
 from .handlers.idempotency import run_once
 from .handlers.invariants import find_violations
@@ -74,13 +82,13 @@ from .results import (
 MALFORMED = encode_result(Malformed())
 
 
-class Shop(StateMachine):
+class Shop(StateMachine, version=2, min_version=1):
     """The state machine for products, stock, customers, orders and payments.
 
     Its messages are defined in ``commands``, ``results``, ``queries`` and ``answers``.
     """
 
-    def apply(self, state: State, command: LogCommand) -> bytes:
+    def apply(self, state: TimerState, command: LogCommand) -> bytes:
         if command.is_from_first_release:
             apply_old_command(state, command.payload, command.time_ms)
             return b""
@@ -88,11 +96,23 @@ class Shop(StateMachine):
             wanted = decode_command(command.payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
-        context = load_context(state, command.time_ms)
-        expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
+        context = load_context(state, command.time_ms, command.version)
+        if command.version == 1:
+            if version_needed(wanted) > 1:
+                return MALFORMED
+            expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
+        next_due = context.next_due
         result = run(state, wanted, context)
+        is_timer = command.session == 0
+        if command.version >= 2 and (is_timer or context.next_due != next_due):
+            set_timer(state, context.next_due)
         context.save(state)
         return encode_result(result)
+
+    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
+        """Upgrade to version 2: start the timer for the unpaid orders, and index the logins by their folded names."""
+        set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)
+        return accounts.index_logins(state, migration.cursor)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         """Answer a query. An invalid request raises ``msgspec.DecodeError``, which replog reports to the client."""
@@ -160,6 +180,14 @@ def run_single(state: State, command: SingleCommand, context: CommandContext) ->
             return accounts.change_login(state, command)
         case ChangeProduct():
             return catalogue.change_product(state, command, context)
+        case SetAddress():
+            return checkout.set_address(state, command, context)
+        case RefundShipping():
+            return cancellations.refund_shipping(state, command, context)
+        case ImportProduct():
+            return imports.import_product(state, command, context)
+        case ImportOrder():
+            return imports.import_order(state, command, context)
         case MarkRead():
             return mark_read(state, command, context)
         case OpenFeed():

@@ -2,7 +2,8 @@
 
 Implements ``replog.sim.Workload``. An order's content is derived from its client and sequence number, so any client can
 pay, ship or cancel another's order without reading it, and most payments have the right amount. All commands are
-distinct, because each includes its client and sequence number in an ID.
+distinct, because each includes its client and sequence number in an ID. Many orders stay unpaid, so the expiry
+timer fires about once a second.
 """
 
 from __future__ import annotations
@@ -20,6 +21,9 @@ from .commands import (
     DeliverOrder,
     ExpireOrders,
     FillCart,
+    ImportedLine,
+    ImportOrder,
+    ImportProduct,
     MarkRead,
     Once,
     OpenFeed,
@@ -28,8 +32,10 @@ from .commands import (
     PutProduct,
     RefundLines,
     RefundOrder,
+    RefundShipping,
     RegisterCustomer,
     ReturnLines,
+    SetAddress,
     SetCart,
     SetTerms,
     ShipOrder,
@@ -50,6 +56,8 @@ from .queries import (
     LoginQuery,
     LowStockQuery,
     OrderQuery,
+    OrdersByIdQuery,
+    OrdersQuery,
     ProductQuery,
     ProductsQuery,
     Query,
@@ -86,7 +94,7 @@ class ShopWorkload:
             return Batch([*opening(client, number)])
         if number % 2:
             return order_of(client, number)
-        kind = random.choices(range(1, 7), weights=[34, 10, 6, 8, 2, 20])[0]
+        kind = random.choices(range(1, 8), weights=[34, 10, 6, 8, 2, 20, 14])[0]
         older = max(OPENING, number - 2 * random.randrange(1, 7)) + 1
         payer = client if random.random() < 0.8 else random.randrange(client + 1)
         order = order_of(payer, older)
@@ -101,6 +109,8 @@ class ShopWorkload:
             steps = [WithdrawProduct(random.choice(SKUS))]
         if kind == 6:
             return on_the_web(random, client, number, order)
+        if kind == 7:
+            return Batch(of_version_2(random, client, number, order))
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
 
 
@@ -129,6 +139,31 @@ def on_the_web(random: random_module.Random, client: int, number: int, older: Pl
         MarkRead("money", number),
     ]
     return Once(customer, f"key-{number % 5}", number.to_bytes(16, "big"), random.choice(commands))
+
+
+def of_version_2(random: random_module.Random, client: int, number: int, older: PlaceOrder) -> list[SingleCommand]:
+    """Return commands that version 2 adds or changes. Until it is activated, the shop refuses the whole batch."""
+    name, customer = f"#{client}-{number}", customer_of(client)
+    lines = [ImportedLine("tea", 2, 199), ImportedLine("OLD 1/2", 1, 50)]
+    imported = ImportOrder(
+        name, random.choice([customer, "", "old"]), lines, "USD", 10**12, status=Status(number // 2 % 8)
+    )
+    credit = ImportOrder(name, customer, [ImportedLine("tea", -1, 199)], "USD", 10**12)
+    web = f"v-{client}-{number}"
+    choices: list[list[SingleCommand]] = [
+        [imported, imported, PayOrder(name, 448, "USD", web), random.choice([ShipOrder(name), CancelOrder(name)])],
+        [credit, imported, ReturnLines(name, web, [Wanted("tea", 1)])],
+        [ImportProduct(PutProduct("cup", "Cup", PRICES["cup"], "USD"), stock=number % 9)],
+        [SignUp(web, random.choice(["ann@example.org", "Ann@example.org"]), "$argon2id$")],
+        [
+            SetTerms("USD", 0, 499),
+            AdjustStock("tea", 1, web),
+            CheckOut(web, customer, [Wanted("tea", 1)]),
+            PayOrder(web, PRICES["tea"] + 499, "USD", web),
+            RefundShipping(web, "shipping"),
+        ],
+    ]
+    return [*random.choice(choices), SetAddress(older.order, f"{number} Street {client}")]
 
 
 def goods(sku: str, client: int, number: int) -> list[SingleCommand]:
@@ -160,6 +195,8 @@ def some_query(random: random_module.Random, client: int) -> Query:
         OrderQuery(f"o-{client}-{random.randrange(5, 30)}"),
         CustomerOrdersQuery(customer_of(client), b"", 3),
         StatusOrdersQuery(random.choice(list(Status)), b"", 3),
+        OrdersQuery(random.choice([None, *Status]), random.choice(["", "TEA"]), b"", 3),
+        OrdersByIdQuery([f"o-{client}-5", f"#{client}-6"]),
         TotalsQuery(),
         DaysQuery(),
         AuditQuery(),

@@ -1,4 +1,4 @@
-"""Handlers for partial cancellations (before shipping), returns (after shipping) and their refunds.
+"""Handlers for partial cancellations (before shipping), returns (after it), waived shipping and their refunds.
 
 Each cancellation or return is applied once per reference and stored in the order. ``model.pricing`` derives the
 remaining units and the amounts paid and owed from those entries; there are no separate counters.
@@ -7,12 +7,12 @@ remaining units and the amounts paid and owed from those entries; there are no s
 from __future__ import annotations
 
 from replog.state_machine import State
-from shop_sm.commands import CancelLines, RefundLines, ReturnLines, Wanted
+from shop_sm.commands import CancelLines, RefundLines, RefundShipping, ReturnLines, Wanted
 from shop_sm.limits import CANCELLATIONS_MAX, LINES_MAX, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import cancellations_of, price_of, shipping_of_rest, units_left
-from shop_sm.model.records import Cancellation, ChargedOrder, LargeOrder, Order
+from shop_sm.model.records import Cancellation, ChargedOrder, ImportedOrder, LargeOrder, Order
 from shop_sm.model.validation import identifier_refusal, is_identifier, short
 from shop_sm.order_status import HOLDING, Action, Holding, Status
 from shop_sm.results import (
@@ -34,6 +34,7 @@ from . import orders
 
 NOT_SHIPPED = (Status.PLACED, Status.PAID)
 SHIPPED_OR_DELIVERED = (Status.SHIPPED, Status.DELIVERED)
+IMPORTED = InvalidField("order", "was imported with a fixed total, so it can only be cancelled or refunded as a whole")
 
 
 def cancel_lines(state: State, command: CancelLines | ReturnLines, context: CommandContext) -> SingleResult:
@@ -44,6 +45,8 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
     order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
+    if isinstance(order, ImportedOrder):
+        return IMPORTED
     units = units_to_cancel(order, command.lines)
     if not isinstance(units, list):
         return units
@@ -64,6 +67,27 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
     if not (any(left) or is_return):
         return InvalidField("lines", "leave nothing of the order; cancel the whole of it")
     return reduce_order(state, command, order, units, left, context)
+
+
+def refund_shipping(state: State, command: RefundShipping, context: CommandContext) -> SingleResult:
+    if not is_identifier(command.reference):
+        return identifier_refusal("reference")
+    order = orders.find_order(state, command.order)
+    if order is None:
+        return UnknownOrder(short(command.order))
+    if isinstance(order, ImportedOrder):
+        return IMPORTED
+    done = next((one for one in cancellations_of(order) if one.reference == command.reference), None)
+    if done is not None:
+        return CancellationDiffers(command.order, done.reference) if any(done.units) else cancelled(command, done)
+    if HOLDING[order.status] is not Holding.SOLD:
+        return TransitionRefused(command.order, order.status, Action.REFUND_SHIPPING)
+    if not (isinstance(order, ChargedOrder) and order.shipping_minor):
+        return NothingOwed(command.order, command.reference)
+    order.shipping_minor = 0
+    if isinstance(order, LargeOrder):
+        order.full_shipping_minor = 0  # a later cancellation must not charge it again
+    return reduce_order(state, command, order, [0] * len(order.lines), units_left(order), context)
 
 
 def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancellation) -> bool:
@@ -99,7 +123,7 @@ def units_to_cancel(order: Order, lines: list[Wanted]) -> list[int] | SingleResu
 
 def reduce_order(
     state: State,
-    command: CancelLines | ReturnLines,
+    command: CancelLines | ReturnLines | RefundShipping,
     order: Order,
     units: list[int],
     left: list[int],
@@ -131,7 +155,7 @@ def reduce_order(
     return cancelled(command, done)
 
 
-def cancelled(command: CancelLines | ReturnLines, done: Cancellation) -> LinesCancelled:
+def cancelled(command: CancelLines | ReturnLines | RefundShipping, done: Cancellation) -> LinesCancelled:
     return LinesCancelled(command.order, done.reference, done.value_minor, done.total_minor, done.is_owed, done.at_ms)
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from replog.state_machine import State
 from shop_sm.commands import AdjustStock, ChangeProduct, PutProduct, RegisterCustomer, WithdrawProduct
-from shop_sm.limits import ADJUSTMENT_MAX, PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX, REASON_BYTES_MAX, RECEIVED_MAX
+from shop_sm.limits import ADJUSTMENT_MAX, REASON_BYTES_MAX, RECEIVED_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.records import Adjustment, Counts, Customer, ExplainedAdjustment, Product
-from shop_sm.model.validation import check_currency, check_name, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.model.validation import check_name, check_product, identifier_refusal, is_identifier, may_be_stored, short
 from shop_sm.results import (
     AdjustmentDiffers,
     AmountTooLarge,
@@ -26,9 +26,13 @@ from shop_sm.results import (
 
 
 def put_product(state: State, command: PutProduct, context: CommandContext) -> SingleResult:
-    refusal = check_product(command)
-    if refusal is not None:
-        return refusal
+    is_known = context.version >= 2 and find_product(state, command.sku) is not None  # its SKU may be an imported one
+    if not (is_known or is_identifier(command.sku)):
+        return identifier_refusal("sku")
+    return check_product(command) or store_product(state, command, context)
+
+
+def store_product(state: State, command: PutProduct, context: CommandContext) -> ProductStored:
     key = keys.PRODUCT + command.sku.encode()
     stored = state.get(key)
     if stored is None:
@@ -59,16 +63,6 @@ def change_product(state: State, command: ChangeProduct, context: CommandContext
     if revision == command.revision or (product is not None and is_same_product(product, command.product)):
         return put_product(state, command.product, context)
     return ProductChanged(short(command.product.sku), revision)
-
-
-def check_product(command: PutProduct) -> InvalidField | None:
-    if not is_identifier(command.sku):
-        return identifier_refusal("sku")
-    if not 0 <= command.price_minor <= PRICE_MINOR_MAX:
-        return InvalidField("price_minor", f"must be 0 to {PRICE_MINOR_MAX}")
-    if len(command.picture_url.encode()) > PICTURE_URL_BYTES_MAX:
-        return InvalidField("picture_url", f"must be at most {PICTURE_URL_BYTES_MAX} bytes of UTF-8")
-    return check_name(command.name) or check_currency(command.currency)
 
 
 def is_same_product(product: Product, command: PutProduct) -> bool:

@@ -1,16 +1,18 @@
-"""Command handlers for carts, tax and shipping settings, and checkout."""
+"""Command handlers for carts, tax and shipping settings, checkout and shipping addresses."""
 
 from __future__ import annotations
 
 from replog.state_machine import State
-from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetCart, SetTerms, Wanted
+from shop_sm.commands import CheckOut, FillCart, PlaceOrder, SetAddress, SetCart, SetTerms, Wanted
 from shop_sm.limits import DAY_MINOR_MAX, LINES_MAX, PRICE_MINOR_MAX, QUANTITY_MAX, SHIP_TO_BYTES_MAX, TAX_PPM_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import ordered_minor, price_of, shipping_of
 from shop_sm.model.records import Cart, ChargedOrder, LargeOrder, NamedOrder, Order, Terms
 from shop_sm.model.validation import check_currency, identifier_refusal, is_identifier, may_be_stored, short
+from shop_sm.order_status import Action, Status
 from shop_sm.results import (
+    AddressSet,
     AmountTooLarge,
     CartChanged,
     CartDiffers,
@@ -21,7 +23,9 @@ from shop_sm.results import (
     SingleResult,
     TermsDiffer,
     TermsSet,
+    TransitionRefused,
     UnknownCustomer,
+    UnknownOrder,
     UnknownSku,
 )
 
@@ -146,6 +150,22 @@ def changed_product(command: CheckOut, basket: orders.Basket) -> ProductChanged 
         if revision != product.revision:
             return ProductChanged(line.sku, product.revision)
     return None
+
+
+def set_address(state: State, command: SetAddress, context: CommandContext) -> SingleResult:
+    if not command.ship_to.strip(" \t\r\n") or len(command.ship_to.encode()) > SHIP_TO_BYTES_MAX:
+        return InvalidField("ship_to", f"must be 1 to {SHIP_TO_BYTES_MAX} bytes of UTF-8")
+    order = orders.find_order(state, command.order)
+    if order is None:
+        return UnknownOrder(short(command.order))
+    order = order if isinstance(order, ChargedOrder) else records.as_record(ChargedOrder, order)
+    if order.ship_to != command.ship_to:
+        if order.status not in (Status.PLACED, Status.PAID):
+            return TransitionRefused(command.order, order.status, Action.SET_ADDRESS)
+        order.ship_to = command.ship_to
+        state.put(keys.ORDER + command.order.encode(), records.encode(order))
+        context.emit(state, "order.address_changed", command.order, order.customer)
+    return AddressSet(command.order)
 
 
 def cart_of(state: State, customer: str) -> Cart:

@@ -1,19 +1,33 @@
 """Expire unpaid orders at their payment deadline and return their goods to stock.
 
-Deadlines use log time, the timestamp replicated with each command. It advances only with commands, so expiry runs
-before each command. It closes at most ``EXPIRED_PER_COMMAND_MAX`` orders, earliest deadline first.
-``CommandContext.next_due`` is a lower bound on all deadlines: placing an order lowers it, and expiry raises it. It is
-nearly always in the future, so no scan is needed.
+Deadlines use log time, the timestamp replicated with each command. ``CommandContext.next_due`` is a lower bound on all
+deadlines: placing an order lowers it, and expiry raises it.
+
+Version 2 keeps one timer set to that bound. A timer per order would add four writes to every order that is paid in
+time. Version 1 has no timers, so it expires a few orders before each command.
 """
 
 from __future__ import annotations
 
-from replog.state_machine import State
+from replog.state_machine import State, TimerState
+from shop_sm.commands import ExpireOrders, encode_command
+from shop_sm.limits import EXPIRED_PER_TIMER_MAX
 from shop_sm.model import keys
 from shop_sm.model.context import CommandContext
 from shop_sm.order_status import Status
 
 from .orders import find_order, move
+
+TIMER = "expire orders"
+TIMER_COMMAND = encode_command(ExpireOrders(EXPIRED_PER_TIMER_MAX))
+
+
+def set_timer(state: TimerState, next_due: bytes) -> None:
+    """Schedule the expiry timer for the deadline ``next_due``, or cancel it if no order is unpaid."""
+    if next_due == keys.NEVER_DUE:
+        state.cancel(TIMER)
+    else:
+        state.schedule(TIMER, int.from_bytes(next_due, "big"), TIMER_COMMAND)
 
 
 def expire_orders(state: State, context: CommandContext, orders_max: int) -> int:

@@ -95,7 +95,7 @@ def _run(state: State, command: Command, context: CommandContext) -> None:
 
 
 def _is_identifier(text: str) -> bool:
-    return may_be_stored(text) and " " not in text
+    return may_be_stored(text) and text.isascii() and " " not in text
 
 
 def _is_currency(text: str) -> bool:

@@ -24,9 +24,10 @@ from shop_sm.answers import AuditPage
 from shop_sm.limits import EVENTS_KEPT, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import load_context
-from shop_sm.model.pricing import lines_left, owed_for_parts, total_of, units_left
+from shop_sm.model.pricing import goods_of, owed_for_parts, total_of, units_left
 from shop_sm.order_status import HOLDING, Holding, Status
 
+from .accounts import login_name_key
 from .orders import index_key
 
 MODULUS = 2**61 - 1
@@ -153,7 +154,7 @@ def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
         yield f"order {name}: its lines do not sum to {order.total_minor}"
     if sum(left) != order.units:  # S5
         yield f"order {name}: its lines do not hold {order.units} units"
-    if min(left) < 0:  # S12
+    if min(left) < 0 and not isinstance(order, records.ImportedOrder):  # S12
         yield f"order {name}: more was cancelled than ordered"
     if bool(order.payment) != (order.status not in (Status.PLACED, Status.CANCELLED, Status.EXPIRED)):  # S6
         yield f"order {name}: {order.status.name} and paid by {order.payment!r}"
@@ -162,9 +163,9 @@ def check_order(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
         yield f"order {name}: paid by {order.payment!r}, which has paid {payment_of!r}"
     if view.get(index_key(order)) != key[1:]:  # S7
         yield f"order {name}: missing in the list of its status"
-    if view.get(keys.customer_orders(order.customer) + order.position) != key[1:]:  # S7
+    if order.customer and view.get(keys.customer_orders(order.customer) + order.position) != key[1:]:  # S7
         yield f"order {name}: missing in the list of its customer"
-    if view.get(keys.CUSTOMER + order.customer.encode()) is None:
+    if order.customer and view.get(keys.CUSTOMER + order.customer.encode()) is None:
         yield f"order {name}: of an unknown customer {order.customer}"
     if order.status is Status.PLACED and load_context(view, 0).next_due > index_key(order)[1:9]:  # S10
         yield f"order {name}: its deadline is earlier than the stored earliest deadline"
@@ -175,7 +176,7 @@ def book_order(order: records.Order, books: Books) -> None:
     holding = HOLDING[order.status]
     if holding is not Holding.NOWHERE:
         account = "reserved units" if holding is Holding.RESERVED else "sold units"
-        for sku, units in lines_left(order):
+        for sku, units in goods_of(order):
             books.book(account, sku.encode(), -units)  # S3
     day = keys.day_key_of(order.position)[1:]
     books.book("orders by day", day, -1)  # S5
@@ -190,7 +191,7 @@ def book_order(order: records.Order, books: Books) -> None:
     if owed_minor:
         books.book("refunds due by day", day, -owed_minor)  # S12
     books.book("list entries", b"status", 1)  # S7
-    books.book("list entries", b"customer", 1)  # S7
+    books.book("list entries", b"customer", 1 if order.customer else 0)  # S7
 
 
 def check_day(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
@@ -268,6 +269,12 @@ def check_login(view: StateView, key: bytes, value: bytes, books: Books) -> Iter
         yield f"a login exists for unknown customer {key[1:].decode()!r}"
 
 
+def check_login_name(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
+    stored = view.get(keys.CUSTOMER + value) if view.get(keys.LOGIN + value) else None
+    if stored is None or login_name_key(records.decode_customer(stored).name) != key:  # S8
+        yield f"login name {key[1:].decode()!r} points to customer {value.decode()}, who has no login of that name"
+
+
 def check_cart(view: StateView, key: bytes, value: bytes, books: Books) -> Iterator[str]:
     cart = records.decode_cart(value)
     if view.get(keys.CUSTOMER + key[1:]) is None:  # S15
@@ -300,6 +307,7 @@ CHECKS: dict[bytes, Callable[[StateView, bytes, bytes, Books], Iterator[str]]] =
     keys.REPLY: check_reply,
     keys.REPLY_UNTIL: check_reply_until,
     keys.LOGIN: check_login,
+    keys.LOGIN_NAME: check_login_name,
     keys.CART: check_cart,
     keys.TERMS: check_terms,
 }

@@ -24,7 +24,7 @@ from shop_sm.limits import (
 )
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
-from shop_sm.model.pricing import lines_left, ordered_minor, paid_minor
+from shop_sm.model.pricing import goods_of, ordered_minor, paid_minor
 from shop_sm.model.records import Day, Line, Order, Product, TriedOrder
 from shop_sm.model.validation import identifier_refusal, is_identifier, may_be_stored, short
 from shop_sm.order_status import HOLDING, TRANSITIONS, Action, Holding, Status
@@ -303,7 +303,7 @@ def advance_order(
 def move(state: State, order_id: str, order: Order, status: Status, context: CommandContext) -> None:
     """Set an order's status and update its stock, daily totals, index entry and timestamps to match."""
     before = order.status
-    move_goods(state, lines_left(order), HOLDING[before], HOLDING[status])
+    move_goods(state, goods_of(order), HOLDING[before], HOLDING[status])
     move_totals(state, order, before, status)
     state.delete(index_key(order))
     order.status = status

@@ -42,6 +42,8 @@ from shop_sm.queries import (
     LoginQuery,
     LowStockQuery,
     OrderQuery,
+    OrdersByIdQuery,
+    OrdersQuery,
     ProductQuery,
     ProductsQuery,
     Query,
@@ -52,6 +54,7 @@ from shop_sm.queries import (
 )
 
 from .invariants import audit_page
+from .order_search import search_orders
 from .record_queries import (
     cart_answer,
     find_customer,
@@ -74,6 +77,11 @@ def answer(view: StateView, query: Query) -> Answer:
             return NotFound("product", short(sku)) if product is None else stock_answer(sku, product)
         case OrderQuery(order=order):
             return find_order(view, order)
+        case OrdersByIdQuery(orders=orders):
+            if len(orders) > PAGE_MAX:
+                return InvalidQuery("orders", f"must be at most {PAGE_MAX}")
+            found = (find_order(view, order) for order in orders)
+            return OrdersPage([order for order in found if isinstance(order, OrderAnswer)], b"")
         case CustomerQuery():
             return find_customer(view, query)
         case (
@@ -81,6 +89,7 @@ def answer(view: StateView, query: Query) -> Answer:
             | LowStockQuery()
             | CustomerOrdersQuery()
             | StatusOrdersQuery()
+            | OrdersQuery()
             | DaysQuery()
             | EventsQuery()
             | AdjustmentsQuery()
@@ -110,6 +119,7 @@ def page(
     | LowStockQuery
     | CustomerOrdersQuery
     | StatusOrdersQuery
+    | OrdersQuery
     | DaysQuery
     | EventsQuery
     | AdjustmentsQuery,
@@ -125,6 +135,9 @@ def page(
             return customer_orders_page(view, query)
         case StatusOrdersQuery():
             return status_orders_page(view, query)
+        case OrdersQuery():
+            orders, cursor = search_orders(view, query)
+            return OrdersPage(sorted(orders, key=time_of, reverse=True), cursor)
         case DaysQuery():
             return days_page(view, query)
         case EventsQuery():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from replog.state_machine import StateView
 from shop_sm.answers import (
     CancellationAnswer,
@@ -21,9 +23,11 @@ from shop_sm.commands import Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.pricing import price_of, shipping_of, units_left
-from shop_sm.model.records import Cart, ChargedOrder, Line, NamedOrder, Order, Product, Terms, TriedOrder
+from shop_sm.model.records import Cart, ChargedOrder, ImportedOrder, Line, NamedOrder, Order, Product, Terms, TriedOrder
 from shop_sm.model.validation import check_name, may_be_stored, short
 from shop_sm.queries import CartQuery, CustomerQuery, LoginQuery
+
+from .accounts import login_name_key
 
 
 def find_product(view: StateView, sku: str) -> Product | None:
@@ -55,11 +59,12 @@ def find_order(view: StateView, order_id: str) -> OrderAnswer | NotFound:
     stored = view.get(keys.ORDER + order_id.encode()) if may_be_stored(order_id) else None
     if stored is None:
         return NotFound("order", short(order_id))
-    return order_answer(order_id, records.decode_order(stored))
+    return order_answer(view, order_id, records.decode_order(stored))
 
 
-def order_answer(order_id: str, order: Order) -> OrderAnswer:
-    return OrderAnswer(
+def order_answer(view: StateView, order_id: str, order: Order) -> OrderAnswer:
+    customer = view.get(keys.CUSTOMER + order.customer.encode())
+    answer = OrderAnswer(
         order_id,
         order.customer,
         line_answers(order),
@@ -78,6 +83,18 @@ def order_answer(order_id: str, order: Order) -> OrderAnswer:
         order.refunded_ms,
         *charges_of(order),
         order.tried if isinstance(order, TriedOrder) else [],
+        is_imported=order.booked_day != 0,
+        customer_name="" if customer is None else records.decode_customer(customer).name,
+    )
+    if not isinstance(order, ImportedOrder):
+        return answer
+    return msgspec.structs.replace(
+        answer,
+        tax_minor=order.tax_minor,
+        discount_minor=order.discount_minor,
+        refunded_before_minor=order.refunded_minor,
+        utc_offset_min=order.utc_offset_min,
+        imported_status=order.imported_status,
     )
 
 
@@ -101,10 +118,10 @@ def charges_of(order: Order) -> tuple[int, int, int, list[CancellationAnswer], s
 
 
 def find_customer(view: StateView, query: CustomerQuery | LoginQuery) -> CustomerAnswer | NotFound:
-    """Find a customer by ID or, if the ID is empty, by exact name."""
+    """Find a customer by ID or, if the ID is empty, by name."""
     customer = query.customer
     if not customer and check_name(query.name) is None:
-        customer = (view.get(keys.NAME + query.name.encode()) or b"").decode()
+        customer = (view.get(keys.NAME + query.name.encode()) or view.get(login_name_key(query.name), b"")).decode()
     stored = view.get(keys.CUSTOMER + customer.encode()) if may_be_stored(customer) else None
     if stored is None:
         return NotFound("customer", short(query.customer or query.name))

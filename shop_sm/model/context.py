@@ -22,6 +22,7 @@ class CommandContext(msgspec.Struct, gc=False):
         next_due: A lower bound on the payment deadlines of all unpaid orders.
         next_event: The number of the next event, or 0 if the change feed is disabled.
         next_forgotten: A lower bound on the expiry times of all cached replies; empty before the first scan.
+        version: The state machine version in force.
     """
 
     now_ms: int
@@ -29,6 +30,7 @@ class CommandContext(msgspec.Struct, gc=False):
     next_event: int
     next_forgotten: bytes
     stored: bytes
+    version: int
 
     def save(self, state: State) -> None:
         """Write the context back to the state if it changed."""
@@ -48,7 +50,7 @@ class CommandContext(msgspec.Struct, gc=False):
             self.next_event = number + 1
 
 
-def load_context(state: StateView, time_ms: int) -> CommandContext:
+def load_context(state: StateView, time_ms: int, version: int = 1) -> CommandContext:
     """Load the values that all command handlers share, clamping the command's timestamp to what keys can encode."""
     stored = state.get(keys.MOMENT) or keys.NEVER_DUE
     size = keys.DUE_BYTES
@@ -58,4 +60,5 @@ def load_context(state: StateView, time_ms: int) -> CommandContext:
         int.from_bytes(stored[size : 2 * size], "big"),
         stored[2 * size :],
         stored,
+        version,
     )

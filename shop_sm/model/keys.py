@@ -14,6 +14,7 @@
                                                         reply expiry; saves two scans per command
     m                                Counts
     w <customer>                     Login              a customer's credentials
+    l <folded name>                  customer id        finds a login in any letter case; from version 2
     b <customer>                     Cart
     v <currency>                     Terms              tax and shipping settings
     i <customer> 00 <key>            CachedReply        the reply to a request with an idempotency key
@@ -41,6 +42,7 @@ PAYMENT = b"r"
 MOMENT = b"t"
 COUNTS = b"m"
 LOGIN = b"w"
+LOGIN_NAME = b"l"
 CART = b"b"
 TERMS = b"v"
 REPLY = b"i"
@@ -54,6 +56,9 @@ NEVER_DUE = b"\xff" * DUE_BYTES
 
 DAY_BYTES = 2
 NUMBER_BYTES = 4
+
+IMPORTED_STOCK = "(import "
+"""The start of the references of stock figures from imports. No client can choose it, and it sorts before theirs."""
 
 
 def day_key(day: int, currency: str) -> bytes:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from shop_sm.limits import TAX_PPM_MAX
 
-from .records import Cancellation, ChargedOrder, LargeOrder, Line, Order, Terms
+from .records import Cancellation, ChargedOrder, ImportedOrder, LargeOrder, Line, Order, Terms
 
 PPM = TAX_PPM_MAX
 
@@ -59,8 +59,10 @@ def units_left(order: Order) -> list[int]:
     return units
 
 
-def lines_left(order: Order) -> Iterator[tuple[str, int]]:
-    """Return (SKU, remaining units) for each order line that has units left."""
+def goods_of(order: Order) -> Iterator[tuple[str, int]]:
+    """Return the (SKU, remaining units) that the order takes from stock. An imported order takes none."""
+    if isinstance(order, ImportedOrder):
+        return iter(())
     if isinstance(order, ChargedOrder) and order.cancellations:
         pairs = zip(order.lines, units_left(order), strict=True)
         return ((line.sku, units) for line, units in pairs if units)
@@ -73,6 +75,9 @@ def cancellations_of(order: Order) -> list[Cancellation]:
 
 def total_of(order: Order) -> int:
     """Recompute the order's total from its lines, for comparison with the stored total."""
+    if isinstance(order, ImportedOrder):
+        charges_minor = order.shipping_minor + order.tax_minor - order.discount_minor - order.refunded_minor
+        return sum(line.quantity * line.price_minor for line in order.lines) + charges_minor
     if isinstance(order, ChargedOrder):
         return price_of(order.lines, units_left(order), order.tax_ppm, order.shipping_minor)
     return sum(line.quantity * line.price_minor for line in order.lines)

@@ -148,6 +148,16 @@ class TriedOrder(NamedOrder, array_like=True, gc=False, tag=5):
     tried: list[str] = []
 
 
+class ImportedOrder(TriedOrder, array_like=True, gc=False, tag=6):
+    """An order from another shop; see ``ImportOrder``. It holds no stock, and its tax is an amount, not a rate."""
+
+    tax_minor: int = 0
+    discount_minor: int = 0
+    refunded_minor: int = 0
+    utc_offset_min: int = 0
+    imported_status: Status = Status.DELIVERED
+
+
 class Login(msgspec.Struct, array_like=True, gc=False, tag=1):
     """A customer's credentials. Session tokens carry the counter ``epoch``, so incrementing it revokes them all."""
 
@@ -215,7 +225,9 @@ encode = msgspec.msgpack.Encoder().encode
 decode_product = msgspec.msgpack.Decoder(Product).decode
 decode_adjustment = msgspec.msgpack.Decoder(Adjustment | ExplainedAdjustment).decode
 decode_customer = msgspec.msgpack.Decoder(Customer).decode
-decode_order = msgspec.msgpack.Decoder(Order | ChargedOrder | LargeOrder | NamedOrder | TriedOrder).decode
+decode_order = msgspec.msgpack.Decoder(
+    Order | ChargedOrder | LargeOrder | NamedOrder | TriedOrder | ImportedOrder
+).decode
 decode_day = msgspec.msgpack.Decoder(Day).decode
 decode_counts = msgspec.msgpack.Decoder(Counts).decode
 decode_login = msgspec.msgpack.Decoder(Login).decode

@@ -12,13 +12,30 @@ from __future__ import annotations
 import re
 import unicodedata
 
-from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
+from shop_sm.commands import ImportOrder, ImportProduct, PutProduct
+from shop_sm.limits import (
+    ADJUSTMENT_MAX,
+    DAY_MAX,
+    DAY_MINOR_MAX,
+    IDENTIFIER_CHARS_MAX,
+    IMPORTED_LINES_MAX,
+    IMPORTED_UNITS_MAX,
+    NAME_BYTES_MAX,
+    PICTURE_URL_BYTES_MAX,
+    PRICE_MINOR_MAX,
+    SHIP_TO_BYTES_MAX,
+)
+from shop_sm.order_status import Status
 from shop_sm.results import InvalidField
 
 from .currencies import DECIMALS
 
 IDENTIFIER = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~:@+-]*")
 IDENTIFIER_WORDS = "A-Z a-z 0-9 . _ ~ : @ + - and begin with a letter or a digit"
+IMPORTED_ID_RULE = f"must be 1 to {IDENTIFIER_CHARS_MAX} characters on one line"
+CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+CAPITALS = (*range(0x41, 0x5B), *range(0xC0, 0xD7), *range(0xD8, 0xDF), *range(0x391, 0x3AC), *range(0x410, 0x430))
+SMALL_LETTERS = {code: code + 32 for code in CAPITALS} | {code: code + 80 for code in range(0x400, 0x410)}
 
 
 def is_identifier(text: str) -> bool:
@@ -29,9 +46,14 @@ def is_identifier(text: str) -> bool:
 def may_be_stored(text: str) -> bool:
     """Return whether a stored record could have ``text`` as its ID.
 
-    This check is more lenient than ``is_identifier``, because older records have IDs that today's rules reject.
+    This is more lenient than ``is_identifier``, because imported records keep IDs such as ``#1001`` and ``JUG 01/W``.
     """
-    return 0 < len(text) <= IDENTIFIER_CHARS_MAX and text.isascii() and text.isprintable()
+    return 0 < len(text) <= IDENTIFIER_CHARS_MAX and CONTROL.search(text) is None
+
+
+def fold_case(name: str) -> str:
+    """Convert ASCII, Latin-1, Greek and Cyrillic capitals to small letters, identically in every Python version."""
+    return name.translate(SMALL_LETTERS)
 
 
 def identifier_refusal(field: str) -> InvalidField:
@@ -48,6 +70,53 @@ def check_currency(text: str) -> InvalidField | None:
     if text in DECIMALS:
         return None
     return InvalidField("currency", "must be one of ISO 4217, like USD")
+
+
+def check_product(command: PutProduct) -> InvalidField | None:
+    if not 0 <= command.price_minor <= PRICE_MINOR_MAX:
+        return InvalidField("price_minor", f"must be 0 to {PRICE_MINOR_MAX}")
+    if len(command.picture_url.encode()) > PICTURE_URL_BYTES_MAX:
+        return InvalidField("picture_url", f"must be at most {PICTURE_URL_BYTES_MAX} bytes of UTF-8")
+    return check_name(command.name) or check_currency(command.currency)
+
+
+def check_imported_product(command: ImportProduct) -> InvalidField | None:
+    if not may_be_stored(command.product.sku):
+        return InvalidField("sku", IMPORTED_ID_RULE)
+    if not 0 <= (command.stock or 0) <= ADJUSTMENT_MAX:
+        return InvalidField("stock", f"must be 0 to {ADJUSTMENT_MAX}")
+    return check_product(command.product)
+
+
+def check_imported_order(command: ImportOrder) -> InvalidField | None:
+    if not may_be_stored(command.order):
+        return InvalidField("order", IMPORTED_ID_RULE)
+    if command.customer and not is_identifier(command.customer):
+        return identifier_refusal("customer")
+    if not 0 < len(command.lines) <= IMPORTED_LINES_MAX:
+        return InvalidField("lines", f"must be 1 to {IMPORTED_LINES_MAX}")
+    units = 0
+    for line in command.lines:
+        if not may_be_stored(line.sku):
+            return InvalidField("sku", IMPORTED_ID_RULE)
+        if len(line.name.encode()) > NAME_BYTES_MAX:
+            return InvalidField("name", f"must be at most {NAME_BYTES_MAX} bytes of UTF-8")
+        if abs(line.price_minor) > DAY_MINOR_MAX:
+            return InvalidField("price", f"must be at most {DAY_MINOR_MAX} minor units")
+        units += abs(line.quantity)
+    if units > IMPORTED_UNITS_MAX:
+        return InvalidField("quantity", f"must add up to at most {IMPORTED_UNITS_MAX}")
+    if abs(command.utc_offset_min) >= 24 * 60 or command.placed_ms <= 0 or not 0 < command.booked_day <= DAY_MAX:
+        return InvalidField("date", "must be from 1970-01-02 to 2149-06-06")
+    total_minor = command.total_minor
+    amounts = (total_minor, command.shipping_minor, command.tax_minor, command.discount_minor, command.refunded_minor)
+    if max(map(abs, amounts)) > DAY_MINOR_MAX:
+        return InvalidField("total", f"must be at most {DAY_MINOR_MAX} minor units")
+    if total_minor < 0 and command.status is not Status.DELIVERED:
+        return InvalidField("status", "must be delivered for a credit note")
+    if len(command.ship_to.encode()) > SHIP_TO_BYTES_MAX:
+        return InvalidField("ship_to", f"must be at most {SHIP_TO_BYTES_MAX} bytes of UTF-8")
+    return check_currency(command.currency)
 
 
 def short(text: str) -> str:

@@ -216,9 +216,9 @@ def history(rng: random.Random, model: ModelShop, steps: int) -> Iterator[tuple[
         yield rng.choices(pauses, weights=[600, 300, 120, 30, 30, 2])[0], command
 
 
-def first_difference(seed: int, steps: int) -> str | None:
+def first_difference(seed: int, steps: int, version: int = 1) -> str | None:
     """Run a random history on the shop and the model. Return the first difference, or None."""
-    shop, model = ShopUnderTest(), ModelShop()
+    shop, model = ShopUnderTest(version=version), ModelShop(version=version)
     for number, (ms, command) in enumerate(history(random.Random(seed), model, steps)):
         shop.wait(ms)
         found = step(shop, model, command)

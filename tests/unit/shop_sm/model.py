@@ -102,6 +102,7 @@ class ModelShop:
     customers: dict[str, str] = field(default_factory=dict)
     orders: dict[str, ModelOrder] = field(default_factory=dict)
     now_ms: int = 0
+    version: int = 1
     carts: dict[str, dict[str, int]] = field(default_factory=dict)
     cart_revisions: dict[str, int] = field(default_factory=dict)
     terms: dict[str, c.SetTerms] = field(default_factory=dict)
@@ -109,7 +110,7 @@ class ModelShop:
 
     def do(self, command: c.Command, now_ms: int) -> r.Result:
         self.now_ms = now_ms
-        self.expire(4)
+        self.expire(4 if self.version == 1 else len(self.orders))
         if isinstance(command, c.Batch):
             return r.BatchDone([self.single(one) for one in command.commands])
         if isinstance(command, c.Once):

@@ -8,7 +8,8 @@ import msgspec
 
 from replog.apply.applier import Applier, SessionOptions
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import Commands, OpenSession
+from replog.apply.submissions import Commands, FoundCluster, OpenSession
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import encode_value
@@ -26,12 +27,15 @@ HOUR_MS = 3_600_000
 class ShopUnderTest:
     """A shop for tests. ``do`` applies a command in its own slot at ``now_ms``, and ``ask`` queries the state."""
 
-    def __init__(self, machine: Shop | None = None) -> None:
+    def __init__(self, machine: Shop | None = None, *, version: int = 1) -> None:
         self.store = MemoryStateStore()
         self.applier = Applier(machine or Shop(), self.store, SessionOptions())
         self.now_ms = MONDAY_MS
         self.slot = 0
         self.sequence = 1
+        self.key = b""
+        if version > 1:
+            self.apply(FoundCluster(NEWEST_CLUSTER_VERSION, version))
         self.session = self.open_session()
 
     def open_session(self) -> int:
@@ -47,10 +51,10 @@ class ShopUnderTest:
         if ms > HOUR_MS:
             self.session = self.open_session()
 
-    def apply(self, submission: OpenSession | Commands) -> Sequence[object]:
+    def apply(self, submission: msgspec.Struct) -> Sequence[object]:
         self.slot += 1
         value = encode_value(SlotBatch(self.now_ms, [msgspec.msgpack.encode(submission)]))
-        return [message for _, message, _ in self.applier.apply(Slot(self.slot), value)]
+        return [message for key, message, _ in self.applier.apply(Slot(self.slot), value) if key == self.key]
 
     def do_bytes(self, payload: bytes) -> bytes:
         answer = self.apply(Commands(self.session, self.sequence, self.sequence, [payload], self.key))[0]
@@ -84,9 +88,9 @@ class ShopUnderTest:
         return answer
 
 
-def stocked_shop() -> ShopUnderTest:
+def stocked_shop(version: int = 1) -> ShopUnderTest:
     """Return a shop with the customer ann and ten units each of tea (2.50 USD) and a pot (19.99 USD)."""
-    shop = ShopUnderTest()
+    shop = ShopUnderTest(version=version)
     for sku, price in (("tea", 250), ("pot", 1_999)):
         shop.do(PutProduct(sku, sku.title(), price, "USD", f"https://shop.example/{sku}.jpg"))
         shop.do(AdjustStock(sku, 10, "delivery-1"))

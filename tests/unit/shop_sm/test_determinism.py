@@ -30,6 +30,8 @@ APPLIED = [
     "handlers/cancellations",
     "handlers/record_queries",
     "handlers/idempotency",
+    "handlers/imports",
+    "handlers/order_search",
     "model/pricing",
     "model/validation",
     "model/currencies",

@@ -15,4 +15,4 @@ def test_every_mutant_is_caught(mutant: Mutant) -> None:
 
 def test_the_shop_itself_is_not_caught() -> None:
     """The same run over an unchanged copy finds nothing, so it is the mistakes that are caught."""
-    assert what_catches(Mutant("none", "shop.py", "class Shop(StateMachine):", "class Shop(StateMachine):")) is None
+    assert what_catches(Mutant("none", "shop.py", "class Shop(", "class Shop(")) is None

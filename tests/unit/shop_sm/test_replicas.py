@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import typing
 from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
@@ -32,14 +33,13 @@ class OlderShop(Shop):
         return super().query(view, request)
 
 
-def test_a_new_command_or_field_has_a_new_version() -> None:
-    """``commands.txt`` has each field with the version that brought it. What is missing there is new: raise
-    ``COMMANDS_VERSION``, and write it down under that."""
+def test_the_commands_of_version_1_never_change() -> None:
+    """``commands.txt`` lists their fields. Anything new needs a state machine version; see ``version_needed``."""
     written = [line.split() for line in WRITTEN.read_text().splitlines()]
     known = [f"{name}.{field}" for _, name, *fields in written for field in fields or [""]]
-    structs = [
-        (name, kind) for name, kind in inspect.getmembers(commands, inspect.isclass) if issubclass(kind, msgspec.Struct)
-    ]
+    later = (*typing.get_args(commands.Version2Command), commands.ImportedLine)
+    classes = inspect.getmembers(commands, inspect.isclass)
+    structs = [(name, kind) for name, kind in classes if issubclass(kind, msgspec.Struct) and kind not in later]
     assert sorted(known) == sorted(
         f"{name}.{field}" for name, kind in structs for field in kind.__struct_fields__ or [""]
     )

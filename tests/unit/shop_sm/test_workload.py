@@ -16,7 +16,7 @@ from .shop_under_test import ShopUnderTest
 
 def test_the_workload_meets_every_status_and_most_refusals() -> None:
     """Orders get into each status, and no command is malformed or equal to another."""
-    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest()
+    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=2)
     results: Counter[str] = Counter()
     seen: set[bytes] = set()
     for number in range(1, 300):
@@ -34,7 +34,8 @@ def test_the_workload_meets_every_status_and_most_refusals() -> None:
     by_status = shop.totals().currencies[0].by_status
     assert all(by_status[status] for status in Status if status not in (Status.SHIPPED, Status.REFUND_DUE)), by_status
     assert results["OrderAdvanced"] > 100
-    assert results["OutOfStock"]
+    for name in ("OutOfStock", "OrderImported", "OrderDiffers", "AddressSet", "NameTaken", "LinesCancelled"):
+        assert results[name], name
     assert results["WrongAmount"] == 0
     assert not results[Malformed.__name__]
     assert shop.violations() == []

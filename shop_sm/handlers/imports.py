@@ -1,0 +1,145 @@
+"""Handlers for products and orders that come from another shop.
+
+An imported order is history. It keeps its own ID, prices, date and status, and counts in the totals. It moves no stock,
+because the imported stock figures already reflect it. It writes no event, because nobody must be charged or notified.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from replog.state_machine import State
+from shop_sm.commands import ImportOrder, ImportProduct, WithdrawProduct
+from shop_sm.limits import DAY_MINOR_MAX, DAY_ORDERS_MAX, PAY_WITHIN_MS_MAX, RECEIVED_MAX
+from shop_sm.model import keys, records
+from shop_sm.model.context import CommandContext
+from shop_sm.model.records import Customer, ExplainedAdjustment, ImportedOrder, Line, Order, Product
+from shop_sm.model.validation import check_imported_order, check_imported_product
+from shop_sm.order_status import HOLDING, Status
+from shop_sm.results import AmountTooLarge, OrderDiffers, OrderImported, ProductChanged, ProductStored, SingleResult
+
+from . import catalogue, orders
+
+PAYMENT = "(imported)"
+"""The payment reference of imported orders. It is not a valid identifier, so no real payment has it."""
+UNPAID = (Status.PLACED, Status.CANCELLED, Status.EXPIRED)
+
+
+def import_product(state: State, command: ImportProduct, context: CommandContext) -> SingleResult:
+    refusal = check_imported_product(command)
+    if refusal is not None:
+        return refusal
+    sku = command.product.sku
+    put = msgspec.structs.replace(command.product, keeps_withdrawn=command.is_withdrawn)
+    known = catalogue.find_product(state, sku)
+    is_same = known is not None and catalogue.is_same_product(known, put) and known.is_withdrawn == command.is_withdrawn
+    revision = 0 if known is None else known.revision
+    if revision != command.revision and not is_same:
+        return ProductChanged(sku, revision)
+    if known is not None and known.reserved + known.sold + (command.stock or 0) > RECEIVED_MAX:
+        return AmountTooLarge(f"units received of {sku}", RECEIVED_MAX)
+    catalogue.store_product(state, put, context)
+    if command.is_withdrawn:
+        catalogue.withdraw_product(state, WithdrawProduct(sku), context)
+    product = catalogue.find_product(state, sku)
+    assert product is not None
+    if command.stock is not None:
+        set_stock(state, sku, product, command.stock, context)
+    return ProductStored(sku, product.revision)
+
+
+def set_stock(state: State, sku: str, product: Product, stock: int, context: CommandContext) -> None:
+    """Set the units on hand with an entry in the stock ledger, unless the previous import gave the same figure."""
+    prefix = keys.adjustments(sku) + keys.IMPORTED_STOCK.encode()
+    number = 1
+    for key, value in state.scan(prefix, is_reverse=True):
+        if records.decode_adjustment(value).on_hand == stock:
+            return
+        number += int(key[len(prefix) : -1])
+        break
+    delta = stock - product.on_hand
+    product.on_hand += delta
+    product.received += delta
+    state.put(prefix + b"%06d)" % number, records.encode(ExplainedAdjustment(delta, stock, context.now_ms, "Imported")))
+    state.put(keys.PRODUCT + sku.encode(), records.encode(product))
+    context.emit(state, "stock.adjusted", sku)
+
+
+def import_order(state: State, command: ImportOrder, context: CommandContext) -> SingleResult:
+    refusal = check_imported_order(command)
+    if refusal is not None:
+        return refusal
+    order = new_order(command, context)
+    known = orders.find_order(state, command.order)
+    if known is not None:
+        is_same = content_of(known) == content_of(order) and keys.currency_of(known.position) == command.currency
+        return OrderImported(command.order) if is_same else OrderDiffers(command.order)
+    day_key = keys.day_key(order.booked_day, command.currency)
+    day = records.decode_day(state.get(day_key) or orders.NO_DAY)
+    if day.placed_count >= DAY_ORDERS_MAX:
+        return AmountTooLarge("orders of one day", DAY_ORDERS_MAX)
+    if abs(day.revenue_minor) + day.refund_due_minor + abs(order.total_minor) > DAY_MINOR_MAX:
+        return AmountTooLarge(f"{command.currency} taken on one day", DAY_MINOR_MAX)
+    order.position = keys.position(day_key, day.placed_count)
+    day.placed_count += 1
+    day.by_status[order.status] += 1
+    orders.count_goods(day, order, HOLDING[order.status], 1)
+    if order.status is Status.REFUND_DUE:
+        day.refund_due_minor += order.total_minor
+    order_id = command.order.encode()
+    state.put(day_key, records.encode(day))
+    state.put(keys.ORDER + order_id, records.encode(order))
+    state.put(orders.index_key(order), order_id)
+    if order.customer:
+        ensure_customer(state, order.customer, context)
+        state.put(keys.customer_orders(order.customer) + order.position, order_id)
+    if order.status is Status.PLACED:
+        context.next_due = min(context.next_due, keys.due(order.placed_ms + order.pay_within_ms))
+    return OrderImported(command.order)
+
+
+def new_order(command: ImportOrder, context: CommandContext) -> ImportedOrder:
+    """Build the record of an imported order. An unpaid one gets the longest payment deadline, counted from now."""
+    is_paid = command.status not in UNPAID
+    age_ms = max(context.now_ms - command.placed_ms, 0)
+    return ImportedOrder(
+        position=b"",
+        customer=command.customer,
+        lines=[Line(line.sku, line.quantity, line.price_minor) for line in command.lines],
+        total_minor=command.total_minor,
+        units=sum(line.quantity for line in command.lines),
+        status=command.status,
+        placed_ms=command.placed_ms,
+        booked_day=command.booked_day,
+        pay_within_ms=age_ms + PAY_WITHIN_MS_MAX if command.status is Status.PLACED else 0,
+        payment=PAYMENT if is_paid else "",
+        paid_ms=command.placed_ms if is_paid else 0,
+        shipping_minor=command.shipping_minor,
+        ship_to=command.ship_to,
+        names=[line.name for line in command.lines],
+        tax_minor=command.tax_minor,
+        discount_minor=command.discount_minor,
+        refunded_minor=command.refunded_minor,
+        utc_offset_min=command.utc_offset_min,
+        imported_status=command.status,
+    )
+
+
+def content_of(order: Order) -> tuple[object, ...]:
+    """Return what identifies a repeated import. Later steps of the order's life cycle do not change it."""
+    status = order.imported_status if isinstance(order, ImportedOrder) else None
+    return order.customer, order.lines, order.total_minor, order.placed_ms, order.booked_day, status
+
+
+def ensure_customer(state: State, customer: str, context: CommandContext) -> None:
+    """Register a customer unless the ID exists. The name is not the bare ID, which stays free for signing up."""
+    key = keys.CUSTOMER + customer.encode()
+    if state.get(key) is not None:
+        return
+    name, number = f"Customer {customer}", 1
+    while state.get(keys.NAME + name.encode()) is not None:
+        number += 1
+        name = f"Customer {customer} ({number})"
+    state.put(key, records.encode(Customer(name, context.now_ms)))
+    state.put(keys.NAME + name.encode(), customer.encode())
+    catalogue.count(state, customers=1)

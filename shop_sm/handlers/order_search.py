@@ -1,0 +1,51 @@
+"""List and search all orders, newest first.
+
+There is no index of all orders, because it would add a write to every order. The listing merges the status indexes.
+"""
+
+from __future__ import annotations
+
+import heapq
+import re
+from collections.abc import Iterable, Iterator
+
+from replog.state_machine import StateView
+from shop_sm.answers import OrderAnswer
+from shop_sm.limits import SEARCHED_PER_QUERY_MAX, SHIP_TO_BYTES_MAX
+from shop_sm.model import keys, records
+from shop_sm.order_status import Status
+from shop_sm.queries import OrdersQuery
+
+from .record_queries import order_answer
+
+
+def search_orders(view: StateView, query: OrdersQuery) -> tuple[list[OrderAnswer], bytes]:
+    """Return a page of matching orders and the next cursor, which is the position of the last order that was read."""
+    before = query.cursor[:64] or b"\xff" * 3
+    indexes = [entries(view, status, before) for status in Status if query.status in (None, status)]
+    pattern = re.compile(re.escape(query.search.strip()[:SHIP_TO_BYTES_MAX]), re.IGNORECASE)
+    orders: list[OrderAnswer] = []
+    for searched, (position, order_id) in enumerate(heapq.merge(*indexes, reverse=True)):
+        if len(orders) == query.limit or searched == SEARCHED_PER_QUERY_MAX:
+            return orders, before
+        order = order_answer(view, order_id.decode(), records.decode_order(view.get(keys.ORDER + order_id, b"")))
+        if any(map(pattern.search, texts_of(order))):
+            orders.append(order)
+        before = position
+    return orders, b""
+
+
+def entries(view: StateView, status: Status, before: bytes) -> Iterable[tuple[bytes, bytes]]:
+    """Return the (position, order ID) of the orders with a status that precede ``before``, newest first."""
+    if status is Status.PLACED:  # this index is sorted by deadline, but holds only the few unpaid orders
+        unpaid = ((key[1 + keys.DUE_BYTES :], order_id) for key, order_id in view.scan(keys.UNPAID))
+        return heapq.nlargest(SEARCHED_PER_QUERY_MAX + 1, (entry for entry in unpaid if entry[0] < before))
+    prefix = keys.orders_at(status)
+    rows = view.scan(start=prefix, stop=prefix + before, is_reverse=True)
+    return ((key[len(prefix) :], order_id) for key, order_id in rows)
+
+
+def texts_of(order: OrderAnswer) -> Iterator[str]:
+    yield from (order.order, order.customer, order.customer_name, order.ship_to)
+    for line in order.lines:
+        yield from (line.sku, line.name)

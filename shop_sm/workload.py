@@ -150,8 +150,9 @@ def of_version_2(random: random_module.Random, client: int, number: int, older: 
     )
     credit = ImportOrder(name, customer, [ImportedLine("tea", -1, 199)], "USD", 10**12)
     web = f"v-{client}-{number}"
+    endings: list[list[SingleCommand]] = [[ShipOrder(name)], [CancelOrder(name), RefundOrder(name)]]
     choices: list[list[SingleCommand]] = [
-        [imported, imported, PayOrder(name, 448, "USD", web), random.choice([ShipOrder(name), CancelOrder(name)])],
+        [imported, imported, PayOrder(name, 448, "USD", web), *random.choice(endings)],
         [credit, imported, ReturnLines(name, web, [Wanted("tea", 1)])],
         [ImportProduct(PutProduct("cup", "Cup", PRICES["cup"], "USD"), stock=number % 9)],
         [SignUp(web, random.choice(["ann@example.org", "Ann@example.org"]), "$argon2id$")],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.state_machine import Command, State
+from replog.state_machine import Command, TimerState
 from shop_sm import Shop
 from shop_sm.commands import Batch, ShipOrder, decode_command
 from shop_sm.model import keys, records
@@ -12,14 +12,14 @@ from shop_sm.workload import ShopWorkload
 class LeakyShop(Shop):
     """A shop that returns correct results but corrupts its stock records."""
 
-    def apply(self, state: State, command: Command) -> bytes:
+    def apply(self, state: TimerState, command: Command) -> bytes:
         reply = super().apply(state, command)
         wanted = decode_command(command.payload)
         if isinstance(wanted, Batch) and isinstance(wanted.commands[0], ShipOrder):
             self.leak(state)
         return reply
 
-    def leak(self, state: State) -> None:
+    def leak(self, state: TimerState) -> None:
         stored = state.get(keys.PRODUCT + b"tea")
         if stored is not None:
             tea = records.decode_product(stored)
